@@ -18,7 +18,7 @@ const all = [...src, ...cli, ...cluster, ...readSources('test')];
 type Rule = (file: SourceFile) => string[];
 
 /** The violations that the rule finds in a file with this path and text. */
-function complaints(rule: Rule, path: string, text: string): string[] {
+function violationsOf(rule: Rule, path: string, text: string): string[] {
   return rule(parseSource(path, text));
 }
 
@@ -99,7 +99,7 @@ describe('the layering rules', () => {
     ['src/elsewhere/a.ts', 'export {};'],
     ['src/core/a.ts', 'import { from;'],
   ])('reject a file %s that contains: %s', (path, text) => {
-    expect(complaints(layerViolations, path, text)).not.toEqual([]);
+    expect(violationsOf(layerViolations, path, text)).not.toEqual([]);
   });
 
   test.each([
@@ -116,7 +116,7 @@ describe('the layering rules', () => {
     ['cli/program.ts', "import { x } from './commands/keys/get.js';"],
     ['cluster/main.ts', "import { x } from '../cli/config.js';"],
   ])('accept a file %s that contains: %s', (path, text) => {
-    expect(complaints(layerViolations, path, text)).toEqual([]);
+    expect(violationsOf(layerViolations, path, text)).toEqual([]);
   });
 });
 
@@ -161,8 +161,8 @@ describe('real time and randomness', () => {
     'crypto.getRandomValues(x);',
     'const { from;',
   ])('are reported outside src/io for the code: %s', (text) => {
-    expect(complaints(determinismViolations, 'src/core/a.ts', text)).not.toEqual([]);
-    expect(complaints(determinismViolations, 'src/io/a.ts', text)).toEqual([]);
+    expect(violationsOf(determinismViolations, 'src/core/a.ts', text)).not.toEqual([]);
+    expect(violationsOf(determinismViolations, 'src/io/a.ts', text)).toEqual([]);
   });
 
   test.each([
@@ -172,7 +172,7 @@ describe('real time and randomness', () => {
     'function f(signal: AbortSignal) { return signal instanceof AbortSignal; }',
     'clock.wallMs(); timers.after(5, f); random.bytes(8);',
   ])('are not reported for the code: %s', (text) => {
-    expect(complaints(determinismViolations, 'src/core/a.ts', text)).toEqual([]);
+    expect(violationsOf(determinismViolations, 'src/core/a.ts', text)).toEqual([]);
   });
 });
 
@@ -198,7 +198,7 @@ describe('advice to operators that would delete, expire or overwrite data', () =
   test('is detected in messages, but not in comments', () => {
     const text =
       "// Empty its folder.\nconst a = `Stop ${id}, and empty its folder.`, b = 'Add --force.';";
-    expect(complaints(untestedAdvice, 'src/a.ts', text)).toHaveLength(2);
+    expect(violationsOf(untestedAdvice, 'src/a.ts', text)).toHaveLength(2);
   });
 });
 

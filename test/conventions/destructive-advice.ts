@@ -1,3 +1,7 @@
+// Some messages advise the operator to take a step that destroys data. Wrong advice would lose
+// data, so each source file with such a message must be listed here, with a test that takes the
+// step.
+
 import { place, walk, type SourceFile } from './source-tree.js';
 
 /** A step that deletes, expires or overwrites data, and the files whose messages may name it. */

@@ -17,7 +17,7 @@ test('every guarantee cites laws and tests that exist', () => {
 });
 
 /** Checks a page whose only row cites `cell`, against one made-up law and two made-up files. */
-function complaints(cell: string): string[] {
+function violationsOf(cell: string): string[] {
   const text = `// A comment.
     test('it reads', () => expect(x).toBe('a value'));
     test.each([1])('it writes %i', () => {});
@@ -32,7 +32,7 @@ function complaints(cell: string): string[] {
 }
 
 test('a row may cite laws, files and parts of test names', () => {
-  expect(complaints('`a-law`, `a/bc` "reads" "it writes", `a/d.txt`')).toEqual([]);
+  expect(violationsOf('`a-law`, `a/bc` "reads" "it writes", `a/d.txt`')).toEqual([]);
 });
 
 test.each([
@@ -50,5 +50,5 @@ test.each([
   '`a/bc` "a value"',
   '`a/bc` "rests"',
 ])('a row is rejected if its citation is malformed or matches nothing: %s', (cell) => {
-  expect(complaints(cell)).not.toEqual([]);
+  expect(violationsOf(cell)).not.toEqual([]);
 });

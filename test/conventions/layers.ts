@@ -1,3 +1,5 @@
+// The layering rules: which folders and packages each part of the source tree may import.
+
 import { posix } from 'node:path';
 import { requestOf } from './imports.js';
 import { place, walk, type SourceFile } from './source-tree.js';
@@ -5,7 +7,7 @@ import { place, walk, type SourceFile } from './source-tree.js';
 interface Layer {
   /** The folders and files it may import. */
   readonly imports: readonly string[];
-  /** What it may import that is not ours. */
+  /** The external packages and Node.js modules that it may import. */
   readonly packages: RegExp;
 }
 
@@ -143,7 +145,7 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
     { imports: ['src/core/', 'src/io/', 'src/wire/', 'src/observe/'], packages: PURE },
   ],
   ['src/index.ts', { imports: ['src/client/', 'src/core/'], packages: /^(?!)/ }],
-  // A node is put together without the wire, which its caller adds.
+  // createNode does not import src/wire. Its caller adds the network.
   [
     'src/node/create-node.ts',
     {
@@ -177,8 +179,8 @@ const LAYERS: readonly (readonly [prefix: string, layer: Layer])[] = [
 ];
 
 /**
- * Imports that go up or sideways where they must not, packages in the wrong layer, and imports that
- * cannot be read.
+ * Reports the file's imports that its layer does not allow, and those whose target is not a
+ * literal.
  */
 export function layerViolations(file: SourceFile): string[] {
   const layer = LAYERS.find(([prefix]) => file.path.startsWith(prefix))?.[1];
@@ -205,7 +207,7 @@ function problemWith(request: string, from: string, layer: Layer): string | unde
   if (layer.imports.some((prefix) => target.startsWith(prefix))) {
     return undefined;
   }
-  // A file may describe itself by its own manifest.
+  // Any layer may import package.json.
   return target === 'package.json'
     ? undefined
     : `imports ${target}, but its layer may import only ${layer.imports.join(', ')}`;

@@ -54,7 +54,7 @@ function countCells(row = ''): number {
   return row.split(/(?<!\\)\|/).length - 2;
 }
 
-/** What the first group finds outside blocks of code. */
+/** The first capture group of each match outside code blocks. */
 function matches(text: string, pattern: RegExp): string[] {
   return [...withoutCode(text).matchAll(pattern)].map(([, found = '']) => found);
 }

@@ -5,15 +5,15 @@ import { ROOT } from '../support/paths.js';
 import type { Page } from './pages.js';
 
 /**
- * One source file, read as a program. Rules are functions of these, so that each can be given a bad
- * one.
+ * A source file with its syntax tree. Each rule takes such a file, so tests can pass it made-up
+ * ones.
  */
 export interface SourceFile {
   /** From the top of the repository, with `/`. */
   readonly path: string;
   readonly text: string;
   readonly program: ParseResult['program'];
-  /** What the parser could not read: a rule that has not seen a file must not pass it. */
+  /** The parse errors. Rules report them, so that a file cannot pass because it failed to parse. */
   readonly unreadable: readonly string[];
 }
 
@@ -52,7 +52,7 @@ export function readSources(folder: string): SourceFile[] {
     .map((path) => parseSource(path, readFileSync(join(ROOT, path), 'utf8')));
 }
 
-/** Those of the files that are pages of text. */
+/** Reads the Markdown pages among the files. */
 export function readPages(files: readonly string[]): Page[] {
   return files
     .filter((path) => path.endsWith('.md'))
@@ -61,7 +61,7 @@ export function readPages(files: readonly string[]): Page[] {
 
 export type Visit = (node: Node, parent: Node | undefined) => void;
 
-/** Visits every node of the program, each after the one it is in. */
+/** Visits every node of the syntax tree, parents first. */
 export function walk(program: Node, visit: Visit): void {
   const step = (node: Node, parent: Node | undefined): void => {
     visit(node, parent);
@@ -77,7 +77,7 @@ export function walk(program: Node, visit: Visit): void {
   step(program, undefined);
 }
 
-/** `path:line`, for a complaint. */
+/** Returns `path:line`, for the message of a violation. */
 export function place(file: SourceFile, node: Node): string {
   return `${file.path}:${file.text.slice(0, node.start).split('\n').length}`;
 }

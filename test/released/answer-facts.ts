@@ -1,3 +1,6 @@
+// Lists the "facts" about what a build returns from kvctl, gRPC and /metrics: one line for each
+// field, with its type. A release's facts are recorded in answers.txt, and must all remain true.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Client, credentials } from '@grpc/grpc-js';
@@ -11,8 +14,8 @@ import { loadModule } from './releases.js';
 import type { Form, ReleasedWire } from './wire-form.js';
 
 /**
- * Command lines that between them answer with every field. `%` is a prefix that nothing else uses;
- * FILE has JSON lines.
+ * Together, these commands print every field. `%` stands for an unused key prefix, and FILE for a
+ * file of JSON lines.
  */
 const COMMAND_LINES = [
   'put %a 1 --ttl 1h --receipt',
@@ -45,7 +48,9 @@ const COMMAND_LINES = [
   'version',
 ];
 
-/** Calls of other languages: method, message of the request, its fields, message of the answer. */
+/**
+ * Unary calls, as other languages make them: method, request type, request fields, response type.
+ */
 const GRPC_CALLS: readonly (readonly [string, string, Form, string])[] = [
   ['Kv/Put', 'PutRequest', { ttl_ms: 60_000, receipt: true }, 'PutResponse'],
   ['Kv/Get', 'GetRequest', { receipt: true }, 'GetResponse'],
@@ -64,22 +69,22 @@ const GRPC_CALLS: readonly (readonly [string, string, Form, string])[] = [
 ];
 
 /**
- * The fields that a built checkout always gives to scripts, programs and dashboards, a line each.
+ * The facts that hold in each of five attempts. Fields that appear only sometimes are left out.
  */
-export async function lastingAnswersOf(
+export async function stableAnswerFactsOf(
   checkout: string,
   wire: ReleasedWire,
   endpoints: string,
 ): Promise<string[]> {
-  let lasting = await answerFactsOf(checkout, wire, endpoints);
+  let stable = await answerFactsOf(checkout, wire, endpoints);
   for (let i = 0; i < 4; i++) {
     const again = new Set(await answerFactsOf(checkout, wire, endpoints));
-    lasting = lasting.filter((fact) => again.has(fact));
+    stable = stable.filter((fact) => again.has(fact));
   }
-  return lasting;
+  return stable;
 }
 
-/** What they find this time. */
+/** The facts that one attempt finds. */
 export async function answerFactsOf(
   checkout: string,
   wire: ReleasedWire,

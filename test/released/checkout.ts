@@ -20,7 +20,7 @@ export function builtCheckout(ref: string): string {
   const checkout = join(CACHE, commit);
   if (existsSync(checkout)) return checkout;
   console.error(`Building ${ref} in ${checkout}, where it is kept for later runs.`);
-  // It gets its name when it is complete, so that an interrupted build is never used.
+  // Build under a temporary name, so that an interrupted build is never used.
   const draft = `${checkout}.draft`;
   rmSync(draft, { recursive: true, force: true });
   mkdirSync(draft, { recursive: true });

@@ -1,4 +1,5 @@
-// Runs the tests of folder-suite.ts: today's nodes must work on the data folders of earlier releases.
+// Runs the tests of folder-suite.ts: today's nodes must work on the data folders of earlier
+// releases.
 
 import { describe } from 'vitest';
 import { testFoldersOf } from './folder-suite.js';

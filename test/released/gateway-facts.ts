@@ -19,8 +19,8 @@ const TRANSACTION = JSON.stringify([
 ]);
 
 /**
- * What the gateway of a built checkout declares and answers, a line each. The cluster must have no
- * keys under `http/`.
+ * Lists the "facts" about a built checkout's gateway, one line each: its OpenAPI description, and
+ * the statuses, headers and fields that it returns. The cluster must have no keys under `http/`.
  */
 export async function gatewayFactsOf(
   checkout: string,
@@ -69,7 +69,7 @@ async function responseFacts(gateway: Gateway): Promise<string[]> {
     facts.push(...found.map((fact) => `${request.join(' ')} answers ${status}: ${fact}`));
     return result;
   };
-  /** The repetition fails the request's condition. Returns the first response. */
+  /** The second call shows the response to a failed condition. Returns the first response. */
   const callTwice = async (line: string, options?: HttpOptions): Promise<HttpResult> => {
     const first = await call(line, options);
     await call(line, options);

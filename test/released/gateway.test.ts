@@ -1,5 +1,5 @@
-// A release's gateway.txt has one line for each fact about its HTTP gateway, such as a route, a status
-// or a field. Every such fact must still be true of today's gateway.
+// A release's gateway.txt has one line for each fact about its HTTP gateway, such as a route, a
+// status or a field. Every such fact must still be true of today's gateway.
 
 import { expect, test } from 'vitest';
 import { InProcessCluster } from '../support/in-process-cluster.js';

@@ -12,7 +12,9 @@ export function keysOf(transaction: string): string[] {
   return [`${transaction}/a`, `${transaction}/b`];
 }
 
-/** Returns the keys that are staged in the folder of a stopped node, sorted. Opening changes it. */
+/**
+ * Returns the staged keys in a stopped node's folder, sorted. Opening the store changes its files.
+ */
 export async function listStagedKeys(folder: string): Promise<string[]> {
   const store = new Level<Uint8Array, Uint8Array>(folder, {
     keyEncoding: 'view',

@@ -1,10 +1,10 @@
 // Usage: node dist/test/released/record.js CHECKOUT
 //
-// Writes down what the users of a release rely on. CHECKOUT is the repository at its commit, with
-// its packages and built.
+// Records the files of a release's folder (README.md). CHECKOUT is the repository at the release's
+// commit, installed and built.
 import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { lastingAnswersOf } from './answer-facts.js';
+import { stableAnswerFactsOf } from './answer-facts.js';
 import { examplesOf, writeExchanges } from './exchanges.js';
 import { gatewayFactsOf } from './gateway-facts.js';
 import { PLACEMENT_FLAGS } from './placements.js';
@@ -19,7 +19,7 @@ import { FIXTURES } from './releases.js';
 import { surfaceOf } from './surface.js';
 import { ReleasedWire } from './wire-form.js';
 
-/** All clocks show this time during a recording. No machine that runs the tests is behind it. */
+/** A recording's clocks start at this time, so no stored version is in a test machine's future. */
 const RECORDED_AT_MS = Date.UTC(2025, 0, 1);
 const { now } = Date;
 const aheadMs = now() - RECORDED_AT_MS;
@@ -46,7 +46,7 @@ const wire = new ReleasedWire(readFileSync(proto, 'utf8'));
 {
   await using cluster = await createReleasedCluster(checkout, 3);
   await cluster.launch();
-  const answers = await lastingAnswersOf(checkout, wire, cluster.endpoints.join());
+  const answers = await stableAnswerFactsOf(checkout, wire, cluster.endpoints.join());
   writeFileSync(join(folder, 'answers.txt'), `${answers.join('\n')}\n`);
   const gateway = await gatewayFactsOf(checkout, cluster.endpoints);
   writeFileSync(join(folder, 'gateway.txt'), `${gateway.join('\n')}\n`);

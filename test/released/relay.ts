@@ -102,7 +102,7 @@ export async function startRelay(
   };
 }
 
-/** Today's SDK connects to the node. */
+/** Connects a link of today's SDK to the node. */
 export function openLink(target: string, clusterIdentity = ''): Promise<[Link, Welcome]> {
   return new Promise((resolve, reject) => {
     const link: Link = createGrpcLinker(system).open(

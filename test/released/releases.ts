@@ -5,7 +5,10 @@ import { ROOT } from '../support/paths.js';
 
 export const FIXTURES = join(ROOT, 'test', 'released');
 
-/** The supported releases. Each has a folder of recorded messages and data. */
+/**
+ * The supported releases. Each has a folder of recorded messages and data. `folderFormat` and
+ * `recordFlags` are the data folder format and the record flags that the release can read.
+ */
 export const RELEASED = {
   '0.1.0': { commit: '4bc9043', folderFormat: 4, recordFlags: 0b11111 },
   '0.2.0': { commit: 'e28e4af', folderFormat: 5, recordFlags: 0b111111 },

@@ -1,5 +1,5 @@
-// record-secured.ts recorded the folder of a node with TLS. Its zone was changed to `moved`, the role
-// `orders` may read only its own keys, and the certificate of `thief` was revoked.
+// record-secured.ts recorded the folder of a node with TLS. Its zone was changed to `moved`, the
+// role `orders` may read only its own keys, and the certificate of `thief` was revoked.
 
 import { execFileSync } from 'node:child_process';
 import { existsSync, rmSync } from 'node:fs';

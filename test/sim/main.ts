@@ -1,3 +1,5 @@
+// The command `npm run sim`. README.md has examples.
+
 import { writeFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import { DEFECTS } from './defects/defects.js';
@@ -6,7 +8,7 @@ import { toJsonLines } from './clients/history.js';
 import { describeFailure, replayCommand, summarize, Totals, type RunSummary } from './report.js';
 import { run } from './run.js';
 import { SCENARIOS } from './tests/scenarios.js';
-import { runMany, seedsFrom, wishOf, type Job } from './simulate.js';
+import { runMany, seedsFrom, optionsOfJob, type Job } from './simulate.js';
 
 interface Flags {
   readonly seeds: number;
@@ -30,12 +32,12 @@ interface Flags {
  */
 const TERMINAL_MS = 500;
 const LINE_MS = 15_000;
-/** Of further failures only the seeds are told. */
-const MOST_STORIES = 5;
+/** Only this many failures are described in full. For the others, the seed is printed. */
+const MAX_FULL_REPORTS = 5;
 /** Beyond this a run takes minutes. */
 const MOST_NODES = 64;
-const ASKED_WRONGLY = 2;
-/** As shells tell of SIGINT. */
+const BAD_USAGE = 2;
+/** The exit code that shells use for SIGINT. */
 const INTERRUPTED = 130;
 
 const program = new Command('sim')
@@ -64,7 +66,11 @@ const program = new Command('sim')
       'scenario',
     ]),
   )
-  .option('--minutes <minutes>', 'virtual minutes of faults in each run; default: 0.25', someTime)
+  .option(
+    '--minutes <minutes>',
+    'virtual minutes of faults in each run; default: 0.25',
+    positiveNumber,
+  )
   .option('--faults <list>', `of ${FAULT_NAMES.join(', ')}; or "none"`, faultList)
   .addOption(new Option('--defect <name>', 'a deliberate defect').choices(namesOf(DEFECTS)))
   .addOption(
@@ -81,7 +87,7 @@ const program = new Command('sim')
     `\nBy default every fault but quick-crash; those that take from a disk what was acknowledged in every third seed.
 Exits with 1 when a law was violated or could not be judged, with 2 when it was asked for something that makes no sense.`,
   )
-  .exitOverride(({ exitCode }) => process.exit(exitCode === 0 ? 0 : ASKED_WRONGLY));
+  .exitOverride(({ exitCode }) => process.exit(exitCode === 0 ? 0 : BAD_USAGE));
 
 const flags = program.parse().opts<Flags>();
 const isOne = flags.scenario !== undefined || flags.seed !== undefined;
@@ -104,11 +110,11 @@ process.exitCode = failed ? 1 : 0;
 /** Runs one seed, with a full report. True if it violates a law or could not be judged. */
 async function replay({ seed, scenario, trace, history }: Flags): Promise<boolean> {
   const named = SCENARIOS.find(({ name }) => name === scenario);
-  const wish =
+  const options =
     named === undefined
-      ? wishOf({ ...asked, seed: seed as number })
-      : { ...named.wish, seed: seed ?? named.seeds[0] ?? 1 };
-  const result = await run({ ...wish, traceLines: Math.max(trace, 200_000) });
+      ? optionsOfJob({ ...asked, seed: seed as number })
+      : { ...named.options, seed: seed ?? named.seeds[0] ?? 1 };
+  const result = await run({ ...options, traceLines: Math.max(trace, 200_000) });
   if (history !== undefined) save(history, toJsonLines(result.history));
   if (trace > 0) console.log(result.trace.slice(-trace).join('\n'));
   const summary = summarize(result);
@@ -141,8 +147,8 @@ async function simulate({ from, seeds }: Flags): Promise<boolean> {
   const totals = new Totals();
   const startMs = performance.now();
   const tty = process.stderr.isTTY;
-  let toldMs = startMs;
-  const tell = () => {
+  let reportedMs = startMs;
+  const reportProgress = () => {
     const elapsedMs = performance.now() - startMs;
     const leftS = ((elapsedMs / totals.runs) * (seeds - totals.runs)) / 1_000;
     const line = `${totals.runs} of ${seeds} seeds, ${totals.violated} violated, ${Math.ceil(leftS)} s left`;
@@ -152,7 +158,7 @@ async function simulate({ from, seeds }: Flags): Promise<boolean> {
     totals.add(summary);
     if (summary.violations > 0) {
       const story =
-        totals.violated + totals.undecided > MOST_STORIES
+        totals.violated + totals.undecided > MAX_FULL_REPORTS
           ? ', as others do'
           : `:\n${summary.story}`;
       if (tty) process.stderr.write(`\r${' '.repeat(70)}\r`);
@@ -160,9 +166,9 @@ async function simulate({ from, seeds }: Flags): Promise<boolean> {
       console.log(`replay it: ${replayCommand({ ...asked, seed: summary.seed })}\n`);
     }
     const nowMs = performance.now();
-    if (nowMs - toldMs < (tty ? TERMINAL_MS : LINE_MS)) return;
-    toldMs = nowMs;
-    tell();
+    if (nowMs - reportedMs < (tty ? TERMINAL_MS : LINE_MS)) return;
+    reportedMs = nowMs;
+    reportProgress();
   };
   const conclude = () => {
     if (tty) process.stderr.write(`\r${' '.repeat(70)}\r`);
@@ -190,7 +196,7 @@ function wholeNumber(least: number, most = Number.MAX_SAFE_INTEGER): (text: stri
   };
 }
 
-function someTime(text: string): number {
+function positiveNumber(text: string): number {
   const value = Number(text);
   if (text.trim() !== '' && value > 0 && value < Number.POSITIVE_INFINITY) return value;
   throw new InvalidArgumentError('It must be a number above 0.');

@@ -1,3 +1,5 @@
+// Formats the results of runs for the terminal.
+
 import type { Violation } from './check/evidence.js';
 import { describeEntry } from './clients/history.js';
 import type { RunResult } from './run.js';
@@ -21,13 +23,13 @@ export interface RunSummary {
   readonly laws: readonly Law[];
   /** The assertions that failed. */
   readonly assertions: readonly string[];
-  /** The violations for people, with what led to the first of them. Empty when there are none. */
+  /** The violations as text, with the trace that led to the first. Empty if there are none. */
   readonly story: string;
 }
 
-/** How much of a trace a story tells. */
+/** The most trace lines in a `story`. */
 const STORY_LINES = 60;
-/** What happened this long before the first operation of a violation belongs to its story. */
+/** The trace of a `story` starts this long before the first operation of the violation. */
 const BEFORE_MS = 100;
 const STORY_VIOLATIONS = 5;
 
@@ -91,7 +93,7 @@ function relevantLines(
   return relevant.slice(-STORY_LINES);
 }
 
-/** What became of a run that was not clean. */
+/** Says whether a failed run violated a law, or could not be decided. */
 export function describeFailure({ laws }: RunSummary): string {
   return isViolated(laws)
     ? 'violates a law'

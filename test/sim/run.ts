@@ -23,7 +23,7 @@ import { COPYING, defaultFaults, FAULTS, REGION_FAULTS, type FaultName } from '.
 import { isOfRounds, isRoundKey, type History } from './clients/history.js';
 import { separateRegions } from './world/regions.js';
 import { createStream } from './world/seed.js';
-import { drawShape, type Shape, type ShapeWish } from './world/shape.js';
+import { drawShape, type Shape, type ShapeOptions } from './world/shape.js';
 import { Trace } from './world/trace.js';
 import { COMMON_WORKLOADS, ORDINARY_WORKLOADS, type WorkloadName } from './clients/workload.js';
 import { World } from './world/world.js';
@@ -33,7 +33,7 @@ import { SimWatcher } from '../features/watch/sim-watcher.js';
 import { SimBackups } from '../features/backup/sim-backups.js';
 import { untilSettled } from '../features/transactions/transfers.js';
 
-export interface RunWish extends ShapeWish {
+export interface SimRunOptions extends ShapeOptions {
   readonly faults?: readonly FaultName[];
   readonly workloads?: readonly WorkloadName[];
   readonly defect?: Defect;
@@ -41,7 +41,7 @@ export interface RunWish extends ShapeWish {
   readonly passesAssertions?: boolean;
   /** How many of the last steps to keep as text. Default: none. */
   readonly traceLines?: number;
-  /** Reads one level as another when it judges freshness. */
+  /** Makes the freshness check treat one level as another, to test the checker. */
   readonly countAs?: (level: Consistency) => Consistency;
   /** Overrides parts of the shape that the seed draws. */
   readonly shape?: Partial<Shape>;
@@ -51,7 +51,9 @@ export interface RunResult {
   readonly seed: number;
   readonly shape: Shape;
   readonly violations: readonly Violation[];
-  /** The assertions that failed, caught or not. They are violations too, unless the run passes them. */
+  /**
+   * The assertions that failed, caught or not. They are violations too, unless the run passes them.
+   */
   readonly assertions: readonly string[];
   /** Too few operations succeeded for the run to prove anything. */
   readonly isVoid: boolean;
@@ -70,34 +72,36 @@ export interface RunResult {
   readonly trace: readonly string[];
 }
 
-/** Within this much virtual time after healing all replicas are equal. */
+/** All replicas must be equal within this much virtual time after healing. */
 const CONVERGE_WITHIN_MS = 60_000;
-const CONVERGE_LOOK_MS = 100;
+const CONVERGE_POLL_MS = 100;
 const STOP_WITHIN_MS = 10_000;
 const START_WITHIN_MS = 60_000;
-/** Longer than all waits after healing together, so that only one without a limit reaches it. */
+/** Longer than all bounded waits after healing together, so only a hang reaches it. */
 const END_WITHIN_MS = 900_000;
 /** Fewer successes before everything is healed prove nothing. */
 const MIN_SUCCEEDED = 60;
 
 /**
- * One run: start, faults under load, heal, converge, check. The same wish gives the same result.
+ * Performs one run: starts the cluster, injects faults under load, heals them, waits for
+ * convergence, and checks the laws. The same options give the same result.
  */
-export async function run(wish: RunWish): Promise<RunResult> {
-  // Defects name a seed that shows them, in a run without an admin.
+export async function run(options: SimRunOptions): Promise<RunResult> {
+  // The `shownBy` seeds of planted defects assume a run in which the access record does not change.
   const shape = {
-    ...drawShape(wish),
-    ...(wish.defect && { hasAccess: false }),
-    ...(wish.faults?.some((name) => COPYING.has(name)) && { hasCopies: true }),
-    ...wish.shape,
+    ...drawShape(options),
+    ...(options.defect && { hasAccess: false }),
+    ...(options.faults?.some((name) => COPYING.has(name)) && { hasCopies: true }),
+    ...options.shape,
   };
-  const trace = new Trace(wish.traceLines ?? 0);
-  const names = wish.workloads ?? (wish.defect ? COMMON_WORKLOADS : ORDINARY_WORKLOADS);
-  const world = new World(shape, trace, names, wish.defect);
-  // A run with a defect or chosen workloads aims at something else.
-  const isOrdinary = wish.defect === undefined && wish.workloads === undefined;
+  const trace = new Trace(options.traceLines ?? 0);
+  const names = options.workloads ?? (options.defect ? COMMON_WORKLOADS : ORDINARY_WORKLOADS);
+  const world = new World(shape, trace, names, options.defect);
+  // Watchers, and most backups, take part only in runs without a defect or chosen workloads.
+  const isOrdinary = options.defect === undefined && options.workloads === undefined;
   const backups =
-    shape.favorsTransactions || ((isOrdinary || names.includes('transfers')) && wish.seed % 4 === 2)
+    shape.favorsTransactions ||
+    ((isOrdinary || names.includes('transfers')) && options.seed % 4 === 2)
       ? new SimBackups(world)
       : undefined;
   const watchers = (isOrdinary ? ['w1', 'w2', 'w3'] : []).map(
@@ -110,7 +114,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
   process.on('unhandledRejection', onStray);
   const assertions = new Set<string>();
   const mode = setAssertionMode('thorough');
-  const { passesAssertions = mode === 'report-only' } = wish;
+  const { passesAssertions = mode === 'report-only' } = options;
   if (passesAssertions) setAssertionMode('report-only');
   const stopListening = onFailedAssertion((error) => {
     if (assertions.has(error.message)) return;
@@ -120,7 +124,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
   });
   try {
     await world.kernel.run(() =>
-      live(world, wish.faults ?? faultsFor(shape), faults, watchers, backups),
+      runPhases(world, options.faults ?? faultsFor(shape), faults, watchers, backups),
     );
   } catch (error) {
     world.problem(describe(error));
@@ -143,7 +147,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
   trace.mixMs(world.kernel.nowMs);
   trace.mix(world.kernel.fired);
   return {
-    seed: wish.seed,
+    seed: options.seed,
     shape,
     violations: [
       ...world.problems.map((problem) => ({
@@ -158,7 +162,7 @@ export async function run(wish: RunWish): Promise<RunResult> {
       ...world.oneKey.judge(),
       ...(world.clocksSane ? world.pipelines.judge(Object.keys(faults).length > 0) : []),
       ...(world.clocksSane ? world.writePairs.judge() : []),
-      ...judge(history, evidence, wish.countAs),
+      ...judge(history, evidence, options.countAs),
       ...((await backups?.judge(history, evidence)) ?? []),
       ...world.transactions.judge(world.clocksSane ? backups?.taken : []),
       ...watchers.flatMap((watcher) => checkWatch(watcher, history, evidence, steps)),
@@ -188,7 +192,7 @@ function describe(error: unknown): string {
   return error instanceof Error ? (error.stack ?? error.message) : String(error);
 }
 
-/** Every law that a history has to keep. */
+/** Checks the history and the evidence against the laws of reads and writes. */
 export function judge(
   history: History,
   evidence: Evidence,
@@ -217,7 +221,7 @@ export function judge(
   ];
 }
 
-async function live(
+async function runPhases(
   world: World,
   faults: readonly FaultName[],
   counts: Record<string, number>,
@@ -238,13 +242,13 @@ async function live(
   if (mayTransact && (shape.favorsTransactions || shape.upgrades))
     await until(world, 'transactions are enabled', START_WITHIN_MS, () => hasTransactions(world));
   const clients = Array.from({ length: shape.clients }, (_, i) => world.addClient(shape.nodes + i));
-  for (const client of await Promise.all(clients)) world.employ(client);
+  for (const client of await Promise.all(clients)) world.startWorkload(client);
   for (const [i, watcher] of watchers.entries()) await watcher.start(watchers[i - 2]);
   world.backUp();
   const backingUp = backups?.run();
   const changing = shape.hasAccess ? world.access.change() : undefined;
   await Promise.all([
-    bringFaults(world, faults, counts),
+    injectFaults(world, faults, counts),
     shape.upgrades && operateUpgrade(world),
     shape.spares > 0 && operateMembers(world, counts),
   ]);
@@ -274,7 +278,7 @@ async function live(
 }
 
 /** Injects faults, a few at once and each for a while, until the fault phase ends. */
-async function bringFaults(
+async function injectFaults(
   world: World,
   names: readonly FaultName[],
   counts: Record<string, number>,
@@ -311,7 +315,7 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
   await untilSettled(world);
   await untilEqual(world);
   if (shape.hasAccess) await world.access.untilReached();
-  await world.askScrubs();
+  await world.collectScrubErrors();
   // A rescue may leave none of the first members running.
   const { members } = shape.endsWithRescue ? world.members.layout.list : shape;
   const reader = await world.addClient(shape.nodes, members);
@@ -321,14 +325,14 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
   await reader.scan('key/', 'key0', false, 7, { level: 'QUORUM' });
   if (watchers.length > 0) await Promise.all(watchers.map((watcher) => watcher.finish()));
   world.settledMs = world.kernel.nowMs;
-  const patience = { timeoutMs: 2_000 };
+  const timeout = { timeoutMs: 2_000 };
   for (const key of shape.keys) {
-    await reader.put(key, { level: 'QUORUM', ...patience });
+    await reader.put(key, { level: 'QUORUM', ...timeout });
     await reader.get(key, { level: 'QUORUM' });
   }
   for (const key of shape.roundKeys) {
-    await reader.putLinear(key, false, { level: 'LINEARIZABLE', ...patience });
-    if (key.startsWith('mix/')) await reader.put(key, { level: 'QUORUM', ...patience });
+    await reader.putLinear(key, false, { level: 'LINEARIZABLE', ...timeout });
+    if (key.startsWith('mix/')) await reader.put(key, { level: 'QUORUM', ...timeout });
     await reader.getValue(key, { level: 'LINEARIZABLE' });
   }
   if (world.transactions.steps.length + world.transactions.callbacks.steps.length > 0) {
@@ -359,7 +363,7 @@ async function untilEqual(world: World): Promise<void> {
       world.broken.push(...checkEqual(world.evidence()));
       return;
     }
-    await kernel.sleep(CONVERGE_LOOK_MS);
+    await kernel.sleep(CONVERGE_POLL_MS);
   }
 }
 

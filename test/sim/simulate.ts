@@ -1,3 +1,5 @@
+// Turns the options of the command line into runs, and spreads many runs over worker threads.
+
 import { availableParallelism } from 'node:os';
 import { Worker } from 'node:worker_threads';
 import { built } from '../support/paths.js';
@@ -7,23 +9,28 @@ import type { FaultName } from './world/faults.js';
 import { defaultRegions, regionalShape } from './world/regions.js';
 import { TIGHT_LIMITS, type Shape } from './world/shape.js';
 import { summarize, type RunSummary } from './report.js';
-import { run, type RunWish } from './run.js';
+import { run, type SimRunOptions } from './run.js';
 import type { WorkloadName } from './clients/workload.js';
 
-/** One run of many: plain data, since it goes to another thread. */
+/**
+ * Describes one run. It is plain data, because it is sent to a worker thread. A job "narrows" the
+ * run if it sets `faults`, `workloads` or `nodes`.
+ */
 export interface Job {
   readonly seed: number;
   readonly nodes?: number;
   readonly faultsMs?: number;
   readonly faults?: readonly FaultName[];
   readonly workloads?: readonly WorkloadName[];
-  /** A deliberate defect, by its name. */
+  /** The name of a planted defect. */
   readonly defect?: string;
   /** Members change. Default: in about a third of the seeds, unless the job narrows the run. */
   readonly changes?: boolean;
   /** All clients make transactions, while backups are made. */
   readonly transactions?: boolean;
-  /** Regions of three nodes each. Default: in about every 20th seed, unless the job narrows the run. */
+  /**
+   * Regions of three nodes each. Default: in about every 20th seed, unless the job narrows the run.
+   */
   readonly regions?: number;
   /** Cells and key groups. Default: in a third of the seeds, unless the job narrows the run. */
   readonly cells?: boolean;
@@ -31,10 +38,10 @@ export interface Job {
   readonly oneAsQuorum?: boolean;
 }
 
-/** Enough for all of a run. */
+/** Enough lines for the trace of a whole run. */
 const STORY_TRACE_LINES = 200_000;
 
-export function wishOf(job: Job): RunWish {
+export function optionsOfJob(job: Job): SimRunOptions {
   const {
     defect: name,
     oneAsQuorum = false,
@@ -79,22 +86,21 @@ export function wishOf(job: Job): RunWish {
   };
 }
 
-/** Even factors never stage, and with more clients most stages would conflict. */
+/** Stages need an odd replication factor. With more clients, most stages would conflict. */
 function transactionalShape(seed: number): Partial<Shape> {
   return { favorsTransactions: true, replication: seed % 11 < 8 ? 3 : 5, clients: 4, thinkMs: 30 };
 }
 
 /** Does one run. If it fails, repeats it with a trace for the report. */
-export async function runAndTell(job: Job): Promise<RunSummary> {
-  const wish = wishOf(job);
-  const result = await run(wish);
+export async function runAndSummarize(job: Job): Promise<RunSummary> {
+  const options = optionsOfJob(job);
+  const result = await run(options);
   if (result.violations.length === 0 || job.defect !== undefined) return summarize(result);
-  return summarize(await run({ ...wish, traceLines: STORY_TRACE_LINES }));
+  return summarize(await run({ ...options, traceLines: STORY_TRACE_LINES }));
 }
 
 /**
- * Does the runs that `jobs` names, on all cores. `onRun` hears of each as it ends, in no certain
- * order.
+ * Runs the jobs on all cores. Calls `onRun` as each one ends, which may be in any order.
  */
 export async function runMany(
   jobs: Iterator<Job>,

@@ -2,7 +2,9 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
-/** Runs a full collection in the next turn, because a `WeakRef` keeps its target during this one. */
+/**
+ * Runs a full garbage collection. Waits one event loop turn first, so that `WeakRef`s can clear.
+ */
 export async function collectGarbage(): Promise<void> {
   await nextTurn();
   setFlagsFromString('--expose-gc');

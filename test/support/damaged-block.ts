@@ -8,11 +8,11 @@ import { recordKey } from '../../src/replica/store/layout.js';
 
 /**
  * Destroys the block that holds the newest record of `key`, in the folder of a stopped
- * node. The other keys of the block are lost with it: a block ends after 4 KiB. The node deals with one
- * such block by itself, unless it is the first or last of the records in its table.
+ * node. The other keys of the block are lost with it: a block ends after 4 KiB. The node deals with
+ * one such block by itself, unless it is the first or last of the records in its table.
  */
 export async function damageBlock(folder: string, key: string): Promise<void> {
-  // An opening turns the log into a table.
+  // Opening the store moves its log into a table file.
   await (await openLevelStore(folder)).close();
   const { path, block } = await newestBlockOf(folder, recordKey(Buffer.from(key)));
   spoil(path, block, block.length);

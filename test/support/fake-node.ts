@@ -1,3 +1,6 @@
+// Fakes for tests of the wire layer: a real gRPC server in front of an in-memory coordinator and
+// replica, which record their calls and respond as a test tells them to.
+
 import type { Coordinator, CoordinatorCounters, Operation } from '../../src/coordinator/request.js';
 import { computeClusterId } from '../../src/core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS, type Limits } from '../../src/core/limits.js';
@@ -97,7 +100,7 @@ export class FakeCoordinator implements Coordinator {
   failure: NodeResponse | undefined;
   nextPage: NodePage | NodeFailure = { kind: 'page', entries: [], token: new Uint8Array(0) };
   copies: readonly ReplicaCopy[] = [];
-  /** How long the last `explain` might have waited. */
+  /** The time that the last `explain` had left until its deadline. */
   explainWaitMs = NaN;
   /** The records of LINEARIZABLE operations, kept apart from the others. */
   readonly #register = new FakeRegister(new Map(), { wallMs: () => 1_000, monotonicMs: () => 0 });
@@ -389,6 +392,7 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
   return { server, coordinator, replica, endpoint: server.address };
 }
 
+/** A sample status report. Its values are arbitrary. */
 export const STATUS: NodeStatusReport = {
   nodeId: 'n1',
   clusterName: 'test',

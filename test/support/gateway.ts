@@ -112,7 +112,9 @@ export class Gateway implements AsyncDisposable {
     return fetch(`http://127.0.0.1:${this.#metricsPort}${path}`);
   }
 
-  /** Returns the first sample whose name and labels start with `start`, after `quorate_gateway_`. */
+  /**
+   * Returns the first sample whose name and labels start with `start`, after `quorate_gateway_`.
+   */
   async metric(start: string): Promise<number> {
     const lines = (await (await this.probe('/metrics')).text()).split('\n');
     const line = lines.find((each) => each.startsWith(`quorate_gateway_${start}`));

@@ -14,7 +14,7 @@ import type { Validity } from '../../src/wire/tls/certificate.js';
 
 export const DAY_MS = 86_400_000;
 
-/** From and until so many days from now. */
+/** A validity period, given in days from now. */
 export function days(from: number, until: number): Validity {
   return { notBeforeMs: Date.now() + from * DAY_MS, notAfterMs: Date.now() + until * DAY_MS };
 }
@@ -23,7 +23,7 @@ export interface IdentityOptions extends Partial<CertificateRequest> {
   readonly alsoTrusts?: TestCa;
 }
 
-/** A CA of the cluster `test`, which also issues what `kvctl cert` would not. */
+/** A CA of the cluster `test`. It can also issue certificates that `kvctl cert` would refuse to. */
 export class TestCa {
   private constructor(
     readonly own: CertifiedKey,

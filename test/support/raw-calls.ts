@@ -16,7 +16,7 @@ export class RawConnection implements Disposable {
     return this.session.request({ ...grpc, ':path': path, ...headers }).on('error', () => {});
   }
 
-  /** Opens a channel, greets, and sends these bytes. */
+  /** Opens a channel, and sends a `Hello` and then these bytes. */
   channel(bytes: Uint8Array): ClientHttp2Stream {
     const stream = this.call(KV_SERVICE.channel.path);
     const hello = new FrameWriter().hello({ protocol: PROTOCOL_VERSION });
@@ -36,6 +36,7 @@ export function frameOf(...calls: v1.Call.$Properties[]): Buffer {
   return Buffer.concat(frame.toGrpcChunks());
 }
 
+/** Adds gRPC's length prefix. */
 export function asMessage(bytes: Uint8Array): Buffer {
   const prefix = Buffer.alloc(5);
   prefix.writeUInt32BE(bytes.length, 1);

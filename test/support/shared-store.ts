@@ -11,7 +11,7 @@ const PATIENT = { timeoutMs: 40_000 };
 export const HOUR_MS = 3_600_000;
 export const INVALID = { code: 'INVALID_ARGUMENT', outcome: 'none' };
 
-/** Three nodes for the tests of a file. With `heals`, faults end after each test. */
+/** Starts three nodes that all tests of a file share. With `heals`, faults end after each test. */
 export function sharedStore({ heals = true } = {}) {
   let store: TestStore;
   beforeAll(async () => {

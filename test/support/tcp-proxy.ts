@@ -9,7 +9,9 @@ interface Flow {
   isForgotten: boolean;
 }
 
-/** A TCP balancer on 127.0.0.1 that can do what networks do: delay, forget, and meet frozen nodes. */
+/**
+ * A TCP load balancer on 127.0.0.1 that can delay bytes, silently drop them, or freeze a target.
+ */
 export class TcpProxy implements Disposable {
   endpoint = '';
   /** The connections that it has accepted. */
@@ -38,7 +40,9 @@ export class TcpProxy implements Disposable {
     return this.#flows.size;
   }
 
-  /** Swallows all bytes of the present connections from now on, as a NAT that has forgotten them. */
+  /**
+   * Swallows all bytes of the present connections from now on, as a NAT that has forgotten them.
+   */
   forget(): void {
     for (const flow of this.#flows) flow.isForgotten = true;
   }

@@ -16,7 +16,7 @@ export interface VirtualTime {
   clockWithSkew(skewMs: number): VirtualClock;
   /** Advances by `durationMs`. Fires due timers in order, and lets promises settle in between. */
   advance(durationMs: number): Promise<void>;
-  /** Lets no time pass: runs what waits for this turn, and promises, until nothing is ready. */
+  /** Runs the callbacks of `timers.turn`, and promises, until none is left. No time passes. */
   runReady(): Promise<void>;
   /** Advances from timer to timer until `holds`; throws when it does not within `limitMs`. */
   until(holds: () => boolean, limitMs: number): Promise<void>;
@@ -32,7 +32,7 @@ interface Timer {
   readonly action: () => void;
 }
 
-/** This many turns in a row count as an endless loop. */
+/** This many event loop turns in a row count as an endless loop. */
 const MAX_TURNS = 100_000;
 
 export function createVirtualTime(startWallMs = 1_700_000_000_000): VirtualTime {

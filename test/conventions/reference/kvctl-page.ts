@@ -1,3 +1,5 @@
+// Generates cli/reference.md from kvctl's help texts.
+
 import { stripVTControlCharacters } from 'node:util';
 import type { Command } from 'commander';
 import { createProgram } from '../../../cli/program.js';

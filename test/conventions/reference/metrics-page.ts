@@ -1,3 +1,5 @@
+// Generates cluster/docs/metrics.md by formatting the metrics of a made-up node and gateway.
+
 import { formatNodeMetrics } from '../../../cli/commands/serve/metrics.js';
 import type { GatewayContext } from '../../../cli/gateway/context.js';
 import { formatGatewayMetrics } from '../../../cli/gateway/monitor.js';

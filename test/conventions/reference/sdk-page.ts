@@ -1,3 +1,5 @@
+// Generates src/client/docs/reference.md from the declarations and doc comments of the package.
+
 import { readFileSync } from 'node:fs';
 import { membersOf, Module, type Declaration } from './declarations.js';
 import { anchorOf, table, unwrapped } from './markdown.js';
@@ -119,7 +121,7 @@ class SdkPage {
   readonly #chapters = readChapters();
   /** The heading for each name that a comment or a type may mention. */
   readonly #headings = new Map<string, string>();
-  /** The export that describes each member: the one that declares it, or else its first heir. */
+  /** The export that describes each member: its declarer, or else the first to inherit it. */
   readonly #owners = new Map<Declaration['node'], string>();
 
   constructor() {
@@ -166,7 +168,7 @@ class SdkPage {
     return [...words].filter((word) => word !== self && this.#headings.has(word));
   }
 
-  /** Signatures, each run of them followed by its comment. */
+  /** Renders overloads in groups: a documented signature, and the undocumented ones after it. */
   #described(overloads: readonly Declaration[], owner: string): string[] {
     const runs: Declaration[][] = [];
     for (const each of overloads) {

@@ -48,7 +48,7 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
     node.finalizer.finalize([], deadlineMs).catch(messageOrRethrow);
     return;
   }
-  const isSound = world.forgetting === undefined && !world.isAbstaining() && members.isWhole;
+  const isSound = world.nodeLosingData === undefined && !world.isAbstaining() && members.isWhole;
   const { list, isChanging } = members.layout;
   const mayDeclare = declaresDead && isSound && list.absent.length === 0;
   const absent = mayDeclare && stream.chance(0.4) ? [stream.pick(members.nodes).id] : [];

@@ -172,7 +172,7 @@ export class MemberWatch {
       return (
         isMajority(
           layout.formerReplicasOf(partition),
-          (id) => holds(id) && !isClosed(id) && id !== this.world.forgetting?.id,
+          (id) => holds(id) && !isClosed(id) && id !== this.world.nodeLosingData?.id,
         ) && isMajority(layout.replicasOf(partition), (id) => holds(id) && isClosed(id))
       );
     });

@@ -1,4 +1,5 @@
-// Finds the methods of the public API in its declarations, and records which of them a program calls.
+// Finds the methods of the public API in its declarations, and records which of them a program
+// calls.
 
 import { join } from 'node:path';
 import { membersOf, Module, type Declaration } from '../../conventions/reference/declarations.js';
@@ -28,7 +29,7 @@ export class ApiTrace {
     }
   }
 
-  /** Such as `Kv.get`. */
+  /** The public methods that were never called, in the form `Kv.get`. */
   uncalled(): string[] {
     const all = [...this.#interfaces].flatMap(([type, methods]) =>
       methods.map(({ name }) => `${type}.${name}`),

@@ -1,4 +1,5 @@
-// The only part that touches a build's simulation. It must work with the latest release and today's code.
+// The only part that touches a build's simulation. It must work with the latest release and today's
+// code.
 
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Kv } from '../../../src/index.js';

@@ -6,7 +6,10 @@ import type { CallerResult, ErrorCount } from './tally.js';
 
 /** The old build must also pass on a cluster that takes this many times as long for everything. */
 const HEADROOM = 1.25;
-/** There, quiet callers make this many times as many calls, and holders hold as many times the leases. */
+/**
+ * There, quiet callers make this many times as many calls, and holders hold as many times the
+ * leases.
+ */
 const SAMPLES = 5;
 
 /** The jitters differ, so that comparing a build with itself tests the rule. */

@@ -1,5 +1,5 @@
-// Tests the generated programs with which two builds are compared (README.md). A program has several
-// callers, each of which makes one kind of SDK call on a simulated cluster.
+// Tests the generated programs with which two builds are compared (README.md). A program has
+// several callers, each of which makes one kind of SDK call on a simulated cluster.
 
 import { expect, test } from 'vitest';
 import { ROOT } from '../../support/paths.js';
@@ -30,7 +30,8 @@ function easyProgram(kinds: readonly string[], calls = 2): SeededProgram {
   };
 }
 
-// A comparison ignores callers that fail on the old build, so a kind that always fails tests nothing.
+// A comparison ignores callers that fail on the old build, so a kind that always fails tests
+// nothing.
 test('every kind of call succeeds, and together they call every method of the public API', async () => {
   const api = new ApiTrace();
   expect(api.uncalled()).toEqual(

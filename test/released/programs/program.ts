@@ -7,8 +7,9 @@ import { SINGLE_REQUEST_KINDS } from './kinds/keys.js';
 import type { CallKinds, CallKindSpec } from './kinds/kind.js';
 
 /**
- * A burst starts all its calls at once. The others start one every `gapMs`, however many have ended:
- * a trickle many a second, and a quiet caller a few, until the bursts and trickles have ended.
+ * A burst starts all its calls at once. The other two start a call every `gapMs`, without waiting
+ * for earlier calls. A trickle makes many calls per second. A quiet caller makes few, and stops
+ * when the bursts and trickles have ended.
  */
 export type CallerPace = 'burst' | 'trickle' | 'quiet';
 
@@ -51,7 +52,7 @@ interface CallerGroup {
   readonly callers: number;
   /** The most requests that each makes. This bounds the real time of a program. */
   readonly requests: number;
-  /** These take turns, however many kinds each has. */
+  /** The families of kinds to draw from. Each is used equally often, whatever its size. */
   readonly families: readonly CallKinds[];
 }
 

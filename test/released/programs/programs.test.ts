@@ -1,5 +1,5 @@
-// Tests the rule that compares two builds (compare.ts), on made-up results. A caller that fails on the
-// new build is a regression only if it succeeds on the old build, even on a slower cluster.
+// Tests the rule that compares two builds (compare.ts), on made-up results. A caller that fails on
+// the new build is a regression only if it succeeds on the old build, even on a slower cluster.
 
 import { describe, expect, test } from 'vitest';
 import type { RunConditions } from './cluster.js';
@@ -14,7 +14,9 @@ const ERRORS = [{ code: 'OVERLOADED', count: 2, firstMessage: 'too much' }];
 const FAILED: CallerResult = { ...OK, failures: ERRORS };
 const LOST: CallerResult = { ...OK, lostLeases: ERRORS };
 
-/** Compares one caller's results: on the old build, on the old build slowed down, and on the new. */
+/**
+ * Compares one caller's results: on the old build, on the old build slowed down, and on the new.
+ */
 function compare(old: CallerResult, slower: CallerResult, current: CallerResult) {
   const runOld = (_: unknown, { slowness }: RunConditions) =>
     Promise.resolve([slowness > 1 ? slower : old]);
@@ -23,7 +25,8 @@ function compare(old: CallerResult, slower: CallerResult, current: CallerResult)
 
 describe('a comparison', () => {
   test.each([
-    // Name, result on the old build, on the slowed old build, on the new build, and the regressions.
+    // Name, result on the old build, on the slowed old build, on the new build, and the
+    // regressions.
     ['reports a caller that fails only on the new build', OK, OK, FAILED, ['failures']],
     ['reports a lease that only the new build loses', OK, OK, LOST, ['lostLeases']],
     [

@@ -73,13 +73,14 @@ async function play(
   });
   await Promise.all(leases.map(({ taken }) => taken));
 
-  let loudCallers = callers.filter(({ pace }) => pace !== 'quiet').length;
+  // Quiet callers stop when all bursts and trickles have ended.
+  let busyCallers = callers.filter(({ pace }) => pace !== 'quiet').length;
   const calling = callers.map(async (caller, index) => {
     const view = viewOf(kv, index, caller.timeoutMs);
     const tally = tallies[index] as Tally;
     await cluster.sleep(caller.startMs);
-    await tally.step(() => makeCalls(cluster, view, caller, tally, () => loudCallers > 0));
-    if (caller.pace !== 'quiet') loudCallers--;
+    await tally.step(() => makeCalls(cluster, view, caller, tally, () => busyCallers > 0));
+    if (caller.pace !== 'quiet') busyCallers--;
   });
   await Promise.race([Promise.all(calling), cluster.sleep(LIMIT_MS)]);
   callsEnded.open();
@@ -112,7 +113,7 @@ async function makeCalls(
   kv: Kv<string>,
   { kind, pace, calls, gapMs, keys, valueBytes }: ProgramCaller,
   tally: Tally,
-  isLoud: () => boolean,
+  areOthersBusy: () => boolean,
 ): Promise<void> {
   const cleanUps: (() => unknown)[] = [];
   const call = await (CALL_KINDS[kind] as CallKindSpec).open({
@@ -127,7 +128,7 @@ async function makeCalls(
   for (let index = 0; index < calls; index++) {
     const earlyMs = startMs + index * gapMs - nowMs();
     if (pace !== 'burst' && earlyMs > 0) await sleep(Math.max(earlyMs, TIMER_MS));
-    if (pace === 'quiet' && !isLoud()) break;
+    if (pace === 'quiet' && !areOthersBusy()) break;
     started.push(tally.call(() => call(keyAt(index % keys), index)));
   }
   await Promise.all(started);

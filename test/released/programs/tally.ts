@@ -46,6 +46,7 @@ export class Tally {
     this.#openSteps--;
   }
 
+  /** Counts a lost lease if `lease` is aborted before `work` ends. */
   async hold(lease: AbortSignal, work: Promise<unknown>): Promise<void> {
     const onLost = (): void => count(this.#lostLeases, lease.reason);
     if (lease.aborted) onLost();

@@ -3,7 +3,7 @@ import { laterOf, type Evidence } from './evidence.js';
 
 /**
  * A round that finds no record and changes nothing stores a tombstone, whose version is the
- * tombstone GC horizon. No client has sent that version. The laws take such a tombstone for no
+ * tombstone GC horizon. No client has sent that version. The laws treat such a tombstone as no
  * record at all, so it can neither count as a write nor stand in for one that was lost.
  */
 export function withoutAbsences(history: History, evidence: Evidence): [History, Evidence] {

@@ -8,7 +8,7 @@ import type { SimNode } from '../world/node.js';
 import { createStream } from '../world/seed.js';
 import type { World } from '../world/world.js';
 
-const LOOK_MS = 20;
+const POLL_MS = 20;
 const CHANGE_EVERY_MS = 700;
 const REACHED_WITHIN_MS = 5_000;
 
@@ -76,16 +76,16 @@ export class AccessLaw {
     const endMs = kernel.nowMs + REACHED_WITHIN_MS;
     const isBehind = ({ node }: SimNode): boolean =>
       node?.access?.roles === undefined || node.access.savedVersion < this.#acknowledged;
-    while (nodes.some(isBehind) && kernel.nowMs < endMs) await kernel.sleep(LOOK_MS);
+    while (nodes.some(isBehind) && kernel.nowMs < endMs) await kernel.sleep(POLL_MS);
     for (const { id } of nodes.filter(isBehind)) this.#broken(`${id} lacks ${this.#acknowledged}`);
   }
 
   #watch(): void {
-    for (const machine of this.#world.nodes) this.#look(machine);
-    this.#world.kernel.schedule(LOOK_MS, undefined, () => this.#watch());
+    for (const machine of this.#world.nodes) this.#checkNode(machine);
+    this.#world.kernel.schedule(POLL_MS, undefined, () => this.#watch());
   }
 
-  #look(machine: SimNode): void {
+  #checkNode(machine: SimNode): void {
     const { id, node } = machine;
     if (node?.access === undefined) return;
     const { roles, version, savedVersion } = node.access;
@@ -96,7 +96,7 @@ export class AccessLaw {
     this.#acknowledgedAtLastLook.set(machine, this.#acknowledged);
     if (roles === undefined) return;
     // A node with an old disk cannot know that it is old until it meets another one.
-    const saved = this.#world.forgetting === machine ? '' : floors.saved;
+    const saved = this.#world.nodeLosingData === machine ? '' : floors.saved;
     for (const floor of [floors.atBirth, saved, this.#inForce.get(node) ?? '']) {
       if (version < floor) this.#broken(`${id} went back from ${floor} to ${version || 'none'}`);
     }

@@ -18,17 +18,19 @@ export interface Taken {
 }
 
 const STRONG = new Set(['QUORUM', 'ALL', 'LINEARIZABLE']);
+/** A snapshot stays open for writes in flight until this long after the snapshot time. */
 const MARGIN_MS = 3 * DEFAULT_MAX_DRIFT_MS;
 
+/** The wall time of a version in text form, in ms. */
 const timeOf = (version = ''): number => Number.parseInt(version.slice(0, 12), 16);
 
-/** The laws of snapshots and chains. */
+/** Checks one backup against the laws `backup-chain` and `snapshot-*`. */
 export function checkBackup(taken: Taken, history: History, evidence: Evidence): Violation[] {
   const { snapshotMs, scanned, saved } = taken;
-  const momentAtMs = snapshotMs - evidence.startWallMs;
+  const snapshotAtMs = snapshotMs - evidence.startWallMs;
   const violations: Violation[] = [];
   const broken = (law: Law, key: string, more = '', ...entries: HistoryEntry[]): void => {
-    const problem = `the snapshot of ${momentAtMs} ms has ${scanned.get(key) ?? 'nothing'}${more}`;
+    const problem = `the snapshot of ${snapshotAtMs} ms has ${scanned.get(key) ?? 'nothing'}${more}`;
     violations.push({ law, key, problem, entries });
   };
   const written = [...evidence.stored, ...history.filter(isWrite)];
@@ -45,15 +47,17 @@ export function checkBackup(taken: Taken, history: History, evidence: Evidence):
   for (const [key, version] of scanned)
     if (timeOf(version) > snapshotMs) broken('snapshot-not-later', key);
   const gone = goneAt(snapshotMs, history, evidence);
+  // The operations that wrote or read a newer version than the snapshot has.
   const lacking = history.filter((entry) => {
     const { key, version = '', status, level, op, swapped } = entry;
     if (status !== 'ok' || !STRONG.has(level) || (op === 'cas' && swapped !== true)) return false;
-    // For such a request the history records the id, which is lower than the version it wrote.
-    if (isRoundKey(key) && (key.startsWith('mix/') || entry.returnMs > momentAtMs - MARGIN_MS))
+    // For a LINEARIZABLE write, the history has the request id, which is below the written version.
+    if (isRoundKey(key) && (key.startsWith('mix/') || entry.returnMs > snapshotAtMs - MARGIN_MS))
       return false;
     return (scanned.get(key) ?? gone.get(key) ?? '') < version;
   });
-  const closedAtMs = momentAtMs + MARGIN_MS - evidence.clockErrorMs;
+  const closedAtMs = snapshotAtMs + MARGIN_MS - evidence.clockErrorMs;
+  // The puts whose versions the snapshot has.
   const present = history.filter(
     (entry) =>
       entry.op === 'put' &&

@@ -17,9 +17,9 @@ const countsMajority = ({ level }: OwnCall): boolean =>
   level === 'QUORUM' || level === 'ALL' || level === 'LINEARIZABLE';
 
 /**
- * Law `call-order`, for the calls of one key in the order in which they were made. Writes that succeed
- * get rising versions. A get finds the last of those before it, a later write, or one whose outcome is
- * unknown. Under faults that holds for a get and a write that both count a majority.
+ * Law `call-order`, for the calls of one key in the order in which they were made. Writes that
+ * succeed get rising versions. A get finds the last of those before it, a later write, or one whose
+ * outcome is unknown. Under faults that holds for a get and a write that both count a majority.
  */
 export function checkCallOrder(
   key: string,

@@ -30,7 +30,7 @@ export class CounterWatch {
     return this.#additions.length > 0;
   }
 
-  /** How many ended so. */
+  /** How many additions have this result. */
   count(kind: Added['kind']): number {
     return this.#additions.filter(({ became }) => became.kind === kind).length;
   }

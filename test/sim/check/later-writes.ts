@@ -14,7 +14,8 @@ export interface WritePair {
 
 /**
  * Law `later-write-wins`. The key holds what the second write stored. Any other key of the first
- * write, such as that of a job or an event, has a lower version, so it would have been replaced too.
+ * write, such as that of a job or an event, has a lower version, so it would have been replaced
+ * too.
  */
 export function checkLaterWrite({
   namespace,

@@ -3,7 +3,7 @@ import type { Violation } from './evidence.js';
 import { judgeRegister, type RegisterCall } from './register.js';
 
 /** A report shows this many of the operations that led to a violation. */
-const TOLD = 8;
+const REPORTED_OPERATIONS = 8;
 
 /**
  * Law `linearizable`. Linearizability is local (Herlihy and Wing 1990), so each key is checked
@@ -21,7 +21,7 @@ export function checkLinearizable(history: History, maxStates?: number): Violati
   for (const [key, all] of byKey) {
     const { verdict, until } = judgeRegister(all.flatMap(callsOf), maxStates);
     if (verdict === 'linearizable') continue;
-    const entries = all.filter(({ call }) => call <= until).slice(-TOLD);
+    const entries = all.filter(({ call }) => call <= until).slice(-REPORTED_OPERATIONS);
     const broken = verdict === 'illegal';
     const problem = broken
       ? `no order of its ${all.length} operations explains what they answered up to here`

@@ -3,7 +3,7 @@ import type { Violation } from './evidence.js';
 
 /** Longer than any call lasts, and than a message takes that was sent before the healing. */
 const RELEASE_WITHIN_MS = 60_000;
-const LOOK_MS = 7;
+const POLL_MS = 7;
 
 /**
  * Law `bytes-released`, once the clients have stopped. Background work goes on, so each budget must
@@ -20,7 +20,7 @@ export async function checkBytesReleased({ kernel, nodes }: World): Promise<Viol
   );
   const endMs = kernel.nowMs + RELEASE_WITHIN_MS;
   while (charged.length > 0 && kernel.nowMs < endMs) {
-    await kernel.sleep(LOOK_MS);
+    await kernel.sleep(POLL_MS);
     charged = charged.filter(
       ({ process, budget }) =>
         process?.alive === true && (budget.workBytes !== 0 || budget.bufferBytes !== 0),

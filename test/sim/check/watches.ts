@@ -47,7 +47,10 @@ export function eventOf(change: Change<string>, startWallMs: number): WatchEvent
   };
 }
 
-/** The laws of watchers. Reports at most one violation per law and key. `steps` are those of transactions. */
+/**
+ * Checks a watcher's events against the `watch-*` laws. Reports at most one violation per law and
+ * key. `steps` are the recorded transactions.
+ */
 export function checkWatch(
   log: WatchLog,
   history: History,
@@ -71,7 +74,7 @@ export function checkWatch(
       }
       for (const entry of facts.acknowledged) {
         const has = held.get(entry.key);
-        if (entry.returnMs >= event.atMs || facts.covers(has, entry)) continue;
+        if (entry.returnMs >= event.atMs || facts.isUpToDate(has, entry)) continue;
         broke(
           'watch-resolved',
           entry.key,
@@ -156,7 +159,7 @@ class Facts {
   }
 
   /** Whether the watcher has what the operation wrote or read, or something newer. */
-  covers(has: KeyEvent | undefined, entry: HistoryEntry): boolean {
+  isUpToDate(has: KeyEvent | undefined, entry: HistoryEntry): boolean {
     const needed = entry.version ?? this.#versions.get(entry.value)?.[0] ?? '';
     if (needed === formatVersion(ZERO_VERSION)) return true;
     // A scan leaves out what is deleted or has expired.
@@ -175,6 +178,7 @@ class Facts {
     return has.version >= needed && !(areOrdered && write.return < entry.call);
   }
 
+  /** Whether some write accounts for the event. */
   explains({ type, key, value, version }: KeyEvent): boolean {
     if (type === 'delete') return version <= (this.#gone.get(key) ?? version);
     // Locks and counters are not in the history.

@@ -67,7 +67,7 @@ export class SimClient extends RecordedClient {
     return this.pause(this.stream.exponential(this.#world.shape.thinkMs));
   }
 
-  /** A write whose stamp the caller gives: `agoMs` old, so that it comes after newer ones. */
+  /** Writes with an explicit version that is `agoMs` old, so it may arrive after newer writes. */
   async putLate(key: string, agoMs: number, ask: Ask): Promise<void> {
     const { level, zone = '' } = ask;
     const value = this.#world.nextToken();
@@ -232,7 +232,9 @@ export class SimClient extends RecordedClient {
     );
   }
 
-  /** All clients begin at the same moments, so that their requests wait for one round. */
+  /**
+   * Makes a request on the shared hot key. Clients start together, so their requests share rounds.
+   */
   async useOneKey(timeoutMs: number): Promise<void> {
     await this.pause(BURST_MS - (this.#world.kernel.nowMs % BURST_MS) + this.stream.between(0, 2));
     const kv = this.#withOwnCoordinator(timeoutMs).with({ consistency: 'LINEARIZABLE' });
@@ -249,8 +251,8 @@ export class SimClient extends RecordedClient {
   }
 
   /**
-   * With one preferred coordinator, those of different nodes would meet only after faults. So in
-   * odd seeds each client prefers a zone.
+   * If all clients preferred the same coordinator, coordinators would compete only after faults. So
+   * in odd seeds each client prefers a zone.
    */
   #withOwnCoordinator(timeoutMs: number): Kv<string> {
     const { seed, members } = this.#world.shape;
@@ -266,7 +268,7 @@ export class SimClient extends RecordedClient {
     return transactions.steps.at(-1)?.version !== undefined;
   }
 
-  /** Another process takes its place. */
+  /** Crashes this client, and starts another in its place. */
   die(): void {
     this.crash();
     this.#world.replaceClient(this);

@@ -32,7 +32,7 @@ export interface Ended {
   readonly swapped?: boolean;
 }
 
-/** An operation as it goes on. Nothing in it is changed once it has ended. */
+/** Collects the history entry of an operation in progress. It does not change after the end. */
 export class Draft {
   readonly stamps = new Set<string>();
   attempts = 0;
@@ -55,11 +55,11 @@ export class Draft {
 }
 
 /**
- * What histories are timed by: virtual time, or the clock of the process that all clients are in.
+ * The clock of a history: virtual time, or the real clock of the process that runs all clients.
  */
 export interface Timeline {
   readonly nowMs: number;
-  /** A number above all given before. */
+  /** Returns an increasing sequence number. */
   nextOrder(): number;
 }
 

@@ -6,8 +6,8 @@ import { LONGEST_REQUEST_MS, type Shape } from '../world/shape.js';
 import { regionOf } from '../world/regions.js';
 import type { Stream } from '../world/seed.js';
 
-/** What a client does for as long as `going` says so. */
-export type Workload = (client: SimClient, shape: Shape, going: () => boolean) => Promise<void>;
+/** Makes a client's requests, for as long as `isRunning` returns true. */
+export type Workload = (client: SimClient, shape: Shape, isRunning: () => boolean) => Promise<void>;
 
 const PLAIN_LEVELS: readonly Consistency[] = ['ONE', 'TWO', 'THREE', 'QUORUM', 'ALL'];
 
@@ -32,13 +32,13 @@ function someBytes(stream: Stream): number {
 }
 
 /** A timeout, from ample to far too short, to provoke retries and late answers. */
-function somePatience(stream: Stream): number {
+function someTimeoutMs(stream: Stream): number {
   return stream.pick([20, 100, 400, 1_000, 3_000, LONGEST_REQUEST_MS]);
 }
 
 function forever(step: (client: SimClient, shape: Shape) => Promise<unknown>): Workload {
-  return async (client, shape, going) => {
-    while (going()) {
+  return async (client, shape, isRunning) => {
+    while (isRunning()) {
       await client.think();
       await step(client, shape);
     }
@@ -50,7 +50,7 @@ const SEEN = new WeakMap<SimClient, Map<string, string | undefined>>();
 
 async function stepLinear(client: SimClient, key: string): Promise<void> {
   const { stream } = client;
-  const ask: Ask = { level: 'LINEARIZABLE', timeoutMs: somePatience(stream) };
+  const ask: Ask = { level: 'LINEARIZABLE', timeoutMs: someTimeoutMs(stream) };
   const written = stream.chance(0.2) ? { ...ask, ttlMs: stream.pick([100, 500, 1_500]) } : ask;
   let seen = SEEN.get(client);
   if (seen === undefined) SEEN.set(client, (seen = new Map()));
@@ -66,7 +66,7 @@ export const WORKLOADS = {
   /** Reads and writes of QUORUM on all keys: what most users do. */
   quorum: forever((client, { keys }) => {
     const key = client.stream.pick(keys);
-    const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(client.stream) };
+    const ask: Ask = { level: 'QUORUM', timeoutMs: someTimeoutMs(client.stream) };
     return client.stream.chance(0.5)
       ? client.put(key, ask, someBytes(client.stream))
       : client.get(key, ask);
@@ -75,7 +75,7 @@ export const WORKLOADS = {
   /** Several large reads and writes at once, which compete for the memory of a channel. */
   'large-values': forever(async (client, { keys }) => {
     const { stream } = client;
-    const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(stream) };
+    const ask: Ask = { level: 'QUORUM', timeoutMs: someTimeoutMs(stream) };
     const use = (key: string): Promise<unknown> =>
       stream.chance(0.4) ? client.put(key, ask, someLargeBytes(stream)) : client.get(key, ask);
     await Promise.all(stream.shuffled(keys).slice(0, 4).map(use));
@@ -87,7 +87,7 @@ export const WORKLOADS = {
     const key = client.stream.pick(shape.keys);
     const ask: Ask = {
       level: anyLevel(client.stream, shape),
-      timeoutMs: somePatience(client.stream),
+      timeoutMs: someTimeoutMs(client.stream),
     };
     const choice = client.stream.fraction();
     if (choice < 0.4) return client.put(key, ask, someBytes(client.stream));
@@ -96,14 +96,14 @@ export const WORKLOADS = {
 
   /** Many reads and writes of the very same key. */
   hot: forever((client, { keys }) => {
-    const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(client.stream) };
+    const ask: Ask = { level: 'QUORUM', timeoutMs: someTimeoutMs(client.stream) };
     const key = keys[0] as string;
     return client.stream.chance(0.4) ? client.put(key, ask) : client.get(key, ask);
   }),
 
   deletes: forever((client, { keys }) => {
     const key = client.stream.pick(keys);
-    const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(client.stream) };
+    const ask: Ask = { level: 'QUORUM', timeoutMs: someTimeoutMs(client.stream) };
     const choice = client.stream.fraction();
     if (choice < 0.3) return client.put(key, ask);
     return choice < 0.6 ? client.delete(key, ask) : client.get(key, ask);
@@ -120,7 +120,7 @@ export const WORKLOADS = {
       whole ? 'key0' : `${lt}0`,
       stream.chance(0.3),
       stream.pick([1, 3, 100]),
-      { level, timeoutMs: somePatience(stream) },
+      { level, timeoutMs: someTimeoutMs(stream) },
     );
   }),
 
@@ -129,15 +129,17 @@ export const WORKLOADS = {
     const keys = stream.shuffled(shape.keys).slice(0, 1 + stream.below(8));
     return client.batch(
       keys.map((key) => ({ op: stream.pick(['get', 'put', 'put', 'delete'] as const), key })),
-      { level: anyLevel(stream, shape), timeoutMs: somePatience(stream) },
+      { level: anyLevel(stream, shape), timeoutMs: someTimeoutMs(stream) },
     );
   }),
 
-  /** Values that expire, among others that do not, each soon enough to be read before and after. */
+  /**
+   * Writes with and without a TTL. The TTLs are short, so values are read before and after expiry.
+   */
   expiring: forever((client, { keys }) => {
     const { stream } = client;
     const key = stream.pick(keys);
-    const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(stream) };
+    const ask: Ask = { level: 'QUORUM', timeoutMs: someTimeoutMs(stream) };
     const choice = stream.fraction();
     if (choice < 0.25) {
       return client.put(key, { ...ask, ttlMs: stream.pick([1, 100, 500, 1_500, 4_000]) });
@@ -147,13 +149,13 @@ export const WORKLOADS = {
   }),
 
   /** Uses `minVersion` at weak levels, so that it never reads below what it has read or written. */
-  sessions: async (client, shape, going) => {
+  sessions: async (client, shape, isRunning) => {
     const { stream } = client;
     const seen = new Map<string, string>();
-    while (going()) {
+    while (isRunning()) {
       await client.think();
       const key = stream.pick(shape.keys);
-      const ask: Ask = { level: stream.pick(['ONE', 'QUORUM']), timeoutMs: somePatience(stream) };
+      const ask: Ask = { level: stream.pick(['ONE', 'QUORUM']), timeoutMs: someTimeoutMs(stream) };
       const least = seen.get(key) ?? '';
       const version = stream.chance(0.4)
         ? await client.put(key, ask)
@@ -166,7 +168,7 @@ export const WORKLOADS = {
   unstamped: forever((client, { keys }) => {
     const { stream } = client;
     const key = stream.pick(keys);
-    const ask: Ask = { level: stream.pick(['ONE', 'QUORUM']), timeoutMs: somePatience(stream) };
+    const ask: Ask = { level: stream.pick(['ONE', 'QUORUM']), timeoutMs: someTimeoutMs(stream) };
     return stream.chance(0.6)
       ? client.putUnstamped(key, stream.chance(0.2), ask)
       : client.get(key, ask);
@@ -176,13 +178,13 @@ export const WORKLOADS = {
   late: forever((client, { keys }) => {
     const { stream } = client;
     const key = stream.pick(keys);
-    const ask: Ask = { level: stream.pick(['ONE', 'QUORUM']), timeoutMs: somePatience(stream) };
+    const ask: Ask = { level: stream.pick(['ONE', 'QUORUM']), timeoutMs: someTimeoutMs(stream) };
     return stream.chance(0.6)
       ? client.putLate(key, stream.exponential(300), ask)
       : client.get(key, { ...ask, level: 'QUORUM' });
   }),
 
-  /** Within one zone, where each key has a replica in it. */
+  /** Reads and writes at the local levels, or at QUORUM if some zone may lack a replica. */
   zones: forever((client, shape) => {
     const { stream } = client;
     const zones = new Set(shape.members.map(({ zone }) => zone));
@@ -192,7 +194,7 @@ export const WORKLOADS = {
     const ask: Ask = {
       level,
       ...(everywhere ? { zone } : {}),
-      timeoutMs: somePatience(stream),
+      timeoutMs: someTimeoutMs(stream),
     };
     const key = stream.pick(shape.keys);
     return stream.chance(0.5) ? client.put(key, ask) : client.get(key, ask);
@@ -204,7 +206,7 @@ export const WORKLOADS = {
     const ask: Ask = {
       level: stream.chance(0.8) ? 'LOCAL_QUORUM' : 'LOCAL_ONE',
       zone: regionOf(shape, client.process.host),
-      timeoutMs: somePatience(stream),
+      timeoutMs: someTimeoutMs(stream),
     };
     const key = stream.pick(shape.keys);
     const choice = stream.fraction();
@@ -213,59 +215,61 @@ export const WORKLOADS = {
     return choice < 0.9 ? client.get(key, ask) : client.scan('key/', 'key0', false, 100, ask);
   }),
 
-  /** What is only in the end the same everywhere. */
+  /** Reads and writes at ONE, which are only eventually consistent. */
   ones: forever((client, { keys }) => {
     const key = client.stream.pick(keys);
-    const ask: Ask = { level: 'ONE', timeoutMs: somePatience(client.stream) };
+    const ask: Ask = { level: 'ONE', timeoutMs: someTimeoutMs(client.stream) };
     return client.stream.chance(0.4) ? client.put(key, ask) : client.get(key, ask);
   }),
 
-  /** Everything that LINEARIZABLE is for, and nothing else, on keys that others leave alone. */
+  /** LINEARIZABLE gets, puts, deletes and compare-and-sets, on keys that get no plain writes. */
   linear: forever((client, { roundKeys }) => {
     const key = client.stream.pick(roundKeys.filter((one) => one.startsWith('lin/')));
     return stepLinear(client, key);
   }),
 
-  /** The same, while others write the keys in the plain way. */
+  /** Like `linear`, but mixed with plain requests on the same keys. */
   mixed: forever((client, { roundKeys }) => {
     const { stream } = client;
     const key = stream.pick(roundKeys.filter((one) => one.startsWith('mix/')));
     if (stream.chance(0.6)) return stepLinear(client, key);
     const level = stream.pick(['ONE', 'QUORUM', 'QUORUM', 'ALL'] as const);
-    const ask: Ask = { level, timeoutMs: somePatience(stream) };
+    const ask: Ask = { level, timeoutMs: someTimeoutMs(stream) };
     const choice = stream.fraction();
     if (choice < 0.5) return client.put(key, ask);
     return choice < 0.7 ? client.delete(key, ask) : client.get(key, ask);
   }),
 
-  /** Reads in the plain way what LINEARIZABLE workloads write, many times in a row. */
-  observers: async (client, { roundKeys }, going) => {
+  /** Repeated QUORUM reads of a key that LINEARIZABLE workloads write. */
+  observers: async (client, { roundKeys }, isRunning) => {
     const { stream } = client;
-    while (going()) {
+    while (isRunning()) {
       await client.think();
       const key = stream.pick(roundKeys);
-      const ask: Ask = { level: 'QUORUM', timeoutMs: somePatience(stream) };
-      for (let left = stream.below(10); left > 0 && going(); left--) {
+      const ask: Ask = { level: 'QUORUM', timeoutMs: someTimeoutMs(stream) };
+      for (let left = stream.below(10); left > 0 && isRunning(); left--) {
         if (stream.chance(0.8)) await client.get(key, ask);
         else await client.scan(key, `${key}~`, false, 10, ask);
       }
     }
   },
 
-  /** Several at once, all to one key. */
+  /** Several concurrent additions to one counter. */
   counters: forever(async (client) => {
     const { stream } = client;
     const adding = Array.from({ length: 1 + stream.below(4) }, () =>
-      client.add(1 + stream.below(9), stream.chance(0.2), somePatience(stream)),
+      client.add(1 + stream.below(9), stream.chance(0.2), someTimeoutMs(stream)),
     );
     await Promise.all(adding);
   }),
 
-  /** Additions, reads, puts and compare-and-sets by version, several at once, so they share rounds. */
+  /**
+   * Additions, reads, puts and compare-and-sets by version, several at once, so they share rounds.
+   */
   'one-key': forever(async (client) => {
     const { stream } = client;
     const length = 1 + stream.below(4);
-    await Promise.all(Array.from({ length }, () => client.useOneKey(somePatience(stream))));
+    await Promise.all(Array.from({ length }, () => client.useOneKey(someTimeoutMs(stream))));
   }),
 
   /** Gets, puts and deletes of one key at all levels, none of which awaits the one before. */
@@ -282,15 +286,15 @@ export const WORKLOADS = {
   /** A write through any API, and then another one that must replace it. */
   'write-pairs': forever((client) => client.writePair()),
 
-  /** One at a time. Some die while they hold the lock, and others ask for it once and briefly. */
-  locks: async (client, _shape, going) => {
+  /** Takes and releases one shared lock. Sometimes the client dies while it holds the lock. */
+  locks: async (client, _shape, isRunning) => {
     const { stream } = client;
-    while (going()) {
+    while (isRunning()) {
       await client.think();
       const lock = await client.lock(stream.pick([100, 500, 2_000]), stream.pick([0, 100, 3_000]));
       if (lock === undefined) continue;
       await client.pause(stream.exponential(300));
-      if (stream.chance(0.2) && going()) client.die();
+      if (stream.chance(0.2) && isRunning()) client.die();
       else await lock.release().catch(() => undefined);
     }
   },
@@ -308,7 +312,7 @@ export const WORKLOADS = {
   /** Transactions, snapshots and LINEARIZABLE requests, on keys that others leave alone. */
   transfers: forever((client) => client.transfer(false)),
 
-  /** The same, with plain writes between. */
+  /** Like `transfers`, but mixed with plain writes. */
   'mixed-transfers': forever((client) => client.transfer(true)),
 } as const satisfies Record<string, Workload>;
 

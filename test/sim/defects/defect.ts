@@ -10,8 +10,8 @@ import type { TransportDialer } from '../../../src/wire/connection/transport.js'
 import type { SimProcess } from '../world/process.js';
 
 /**
- * A deliberate bug, to prove that the checker finds it. It wraps ports and parts from outside, so
- * the code under test is unchanged.
+ * A planted bug, to prove that the checker finds it. Each optional method wraps a port or a
+ * component from outside, so the code under test is unchanged.
  */
 export interface Defect {
   readonly name: string;
@@ -31,7 +31,7 @@ export interface Defect {
   dialer?(dialer: TransportDialer): TransportDialer;
   /** The stream below a channel of a node. */
   stream?(stream: ServerStream): ServerStream;
-  /** What records the spans of a node, and those of the SDKs. They must change nothing. */
+  /** Tracing for a node and for the SDKs. These are not bugs: they must leave a run unchanged. */
   observer?(process: SimProcess): Observer;
   readonly trace?: TraceApi;
 }

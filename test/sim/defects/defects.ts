@@ -33,7 +33,7 @@ import {
   isRecordKey,
   nameOf,
   restamped,
-  retold,
+  withAlteredApplyResponses,
   withoutClockBound,
   wrapBatch,
   wrapCoordinator,
@@ -46,7 +46,7 @@ import { STAGE_DEFECTS } from './stage-defects.js';
 import { UPGRADE_DEFECTS } from '../world/upgrades.js';
 import type { Law } from '../check/laws.js';
 
-/** A defect, where it shows, and by which law. */
+/** A planted defect, the kind of run that exposes it, and the laws that detect it. */
 export interface KnownDefect extends Defect {
   /** At least one of these must be violated. */
   readonly laws: readonly Law[];
@@ -56,7 +56,7 @@ export interface KnownDefect extends Defect {
   readonly nodes?: number;
   /** Default: every workload. */
   readonly workloads?: readonly WorkloadName[];
-  /** What else a run of it is drawn like. */
+  /** Overrides parts of the shape that the seed draws. */
   readonly shape?: Partial<Shape>;
   /** The seed that last showed the defect. The search begins there. Default: 1. */
   readonly shownBy?: number;
@@ -143,7 +143,7 @@ export const DEFECTS: readonly KnownDefect[] = [
     name: 'reads see what is not yet synced',
     laws: ['fresh-reads'],
     shownBy: 11,
-    // With more nodes the others have it as well, and nobody sees that one lost it.
+    // With more nodes, other replicas would have the write too, and hide its loss.
     nodes: 1,
     faults: ['crash', 'power', 'disk-slow'],
     workloads: ['hot'],
@@ -163,7 +163,7 @@ export const DEFECTS: readonly KnownDefect[] = [
                 if (isRecordKey(key)) ahead.set(nameOf(key), Uint8Array.from(value));
                 batch.put(key, value);
               },
-              // Long enough for others to read it.
+              // Delay the commit, so that reads see the value before it is on disk.
               commit: async (options) => {
                 await new Promise<void>((resolve) => process.post(30, resolve));
                 await batch.commit(options);
@@ -197,7 +197,7 @@ export const DEFECTS: readonly KnownDefect[] = [
     faults: ['disk-full', 'disk-full', 'disk-full', 'pause', 'drop'],
     workloads: ['quorum'],
     peer: (peer) =>
-      retold(peer, (call, answer) =>
+      withAlteredApplyResponses(peer, (call, answer) =>
         call.source === 'copy' && isReplicaFailure(answer) ? APPLIED : answer,
       ),
   },
@@ -205,7 +205,8 @@ export const DEFECTS: readonly KnownDefect[] = [
     name: 'a failed replica is counted as an acknowledgement',
     laws: ['no-lost-writes', 'fresh-reads'],
     shownBy: 2,
-    peer: (peer) => retold(peer, (_, answer) => (isReplicaFailure(answer) ? APPLIED : answer)),
+    peer: (peer) =>
+      withAlteredApplyResponses(peer, (_, answer) => (isReplicaFailure(answer) ? APPLIED : answer)),
   },
   {
     name: 'a replica takes a lower version over a higher one',
@@ -397,8 +398,8 @@ export const DEFECTS: readonly KnownDefect[] = [
     name: 'a write past its deadline is answered as if it had not happened',
     laws: ['failures-have-no-effect'],
     shownBy: 28,
-    // An answer at the deadline comes too late for the client, which has given up by then and says
-    // unknown.
+    // The deadline is moved forward. At the real one, the client has already given up, and reports
+    // an unknown outcome.
     coordinator: (coordinator) =>
       wrapCoordinator(coordinator, (operation) => ({
         deadlineMs: operation.deadlineMs - 100,
@@ -418,13 +419,15 @@ export const DEFECTS: readonly KnownDefect[] = [
     faults: ['disk-full'],
     replica: (replica) => {
       let calls = 0;
-      return retold(replica, (_, answer) => {
+      return withAlteredApplyResponses(replica, (_, answer) => {
         const late: ReplicaFailure = { kind: 'refused', code: 'TIMED_OUT', message: 'late' };
         return calls++ % 2 === 0 ? late : answer;
       });
     },
     peer: (peer) =>
-      retold(peer, (_, answer) => (answer.kind === 'failed' ? asRefused(answer) : answer)),
+      withAlteredApplyResponses(peer, (_, answer) =>
+        answer.kind === 'failed' ? asRefused(answer) : answer,
+      ),
   },
   {
     name: 'QUORUM reads ask one replica',
@@ -479,7 +482,7 @@ export const DEFECTS: readonly KnownDefect[] = [
   ...CHANNEL_DEFECTS,
 ];
 
-/** A record that can be read, and whatever is no record. */
+/** Hides a corrupt record. Returns intact records and other entries unchanged. */
 function readable(key: Uint8Array, value: Uint8Array | undefined): Uint8Array | undefined {
   if (value === undefined || !isRecordKey(key)) return value;
   return isIntact(hash32(userKeyOf(key)), value) ? value : undefined;
@@ -498,7 +501,7 @@ export function cloneWriters(linker: Linker): Linker {
   });
 }
 
-/** The version that a record would have whose expiry counted as one. */
+/** The record's expiry time if it has one, and otherwise the wall time of its version. */
 function endOf(record: Uint8Array): number {
   return expiryOf(record) ?? versionOf(record).wallMs;
 }

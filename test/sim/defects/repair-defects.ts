@@ -12,9 +12,9 @@ import { isRecordKey, wrapPeer, wrapStore } from './wrap.js';
 const APPLIED: ApplyResponse = { kind: 'applied' };
 const NEVER_MS = 1_000_000_000;
 
-/** Nothing but hints brings what was missed. */
+/** Turns off all background repair except hints. */
 const HINTS_ALONE: Partial<Shape> = {
-  // More than are read again by chance.
+  // So many keys that reads do not happen to repair them all.
   keys: Array.from({ length: 300 }, (_, i) => `key/${String(i).padStart(3, '0')}`),
   upkeep: {
     gossipMs: 200,
@@ -26,7 +26,7 @@ const HINTS_ALONE: Partial<Shape> = {
   },
 };
 
-/** Horizons as soon and as often as can be. */
+/** Advances horizons as early and as often as possible. */
 const QUICK_HORIZONS: Partial<Shape> = {
   faultGapMs: 600,
   faultsAtOnce: 1,
@@ -43,7 +43,7 @@ const QUICK_HORIZONS: Partial<Shape> = {
 /** With so many keys each is rarely used, so a stale copy stays stale for a while. */
 const MANY_KEYS = Array.from({ length: 100 }, (_, i) => `key/${i + 100}`);
 
-/** A node that forgets is rebuilt while others still wait for answers. */
+/** So fast that a node that lost data is rebuilt while requests from before are still in flight. */
 const QUICK_MACHINES: Partial<Shape> = {
   tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
   disk: { syncMs: 0.5, readMs: 0.05, walkMs: 0.2, openMs: 20 },
@@ -93,7 +93,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     nodes: 3,
     peer: (peer, { name }) =>
       name === 'n1'
-        ? answering(peer, 'keys', (reply) => ({ ...reply, keys: [], headers: [] }))
+        ? withAlteredRpc(peer, 'keys', (reply) => ({ ...reply, keys: [], headers: [] }))
         : peer.nodeId === 'n1'
           ? wrapPeer(peer, {
               apply: (call, slot) => {
@@ -124,7 +124,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     peer: (peer, process) => {
       let last: RpcResponse<'introduce'> | undefined;
       const none = new Uint8Array(0);
-      /** What it would say that is not there. */
+      /** Makes up an agreeing response in place of the unreachable replica's. */
       const instead = (kind: RpcKind, request: object): object | undefined => {
         const consent = { kind: 'reply' };
         if (kind === 'introduce') return last;
@@ -161,13 +161,13 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     workloads: ['deletes'],
     shape: QUICK_HORIZONS,
     peer: (peer) => {
-      const blind = answering(peer, 'digests', (reply) => ({
+      const blind = withAlteredRpc(peer, 'digests', (reply) => ({
         ...reply,
         equal: true,
         digests: new Uint8Array(0),
       }));
-      // What was seen to change since does not count either.
-      return answering(blind, 'seal-horizon', undefined, () => ({ kind: 'reply' }));
+      // Also ignore a replica that refuses the horizon because its data has changed since.
+      return withAlteredRpc(blind, 'seal-horizon', undefined, () => ({ kind: 'reply' }));
     },
   },
   {
@@ -176,7 +176,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     shape: { upkeep: { ...QUICK_HORIZONS.upkeep, scrubMs: NEVER_MS } as Shape['upkeep'] },
     node({ replica: { trees } }) {
       const replace = trees.replace.bind(trees);
-      // A new key whose hash is odd.
+      // Skip the insertion of a new key if its hash is odd.
       trees.replace = (keyHash, before, after) => {
         if (before !== undefined || (keyHash & 1) === 0) replace(keyHash, before, after);
       };
@@ -238,18 +238,20 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
       nodeOf.set(process, node);
     },
     peer(peer, process) {
-      // Only the first of the others gives anything.
+      // During a rebuild, all peers but the first seem to have no data.
       const first = process.name === 'n1' ? 'n2' : 'n1';
-      const isKept = () =>
+      const isWithheld = () =>
         peer.nodeId !== first && nodeOf.get(process)?.replica.servingState.state === 'refilling';
-      const equal = answering(peer, 'digests', (reply) =>
-        isKept()
+      const equal = withAlteredRpc(peer, 'digests', (reply) =>
+        isWithheld()
           ? { ...reply, ready: true, busy: false, equal: true, digests: new Uint8Array(0) }
           : reply,
       );
       return wrapPeer(equal, {
         scan: async (request, deadlineMs) =>
-          isKept() ? { kind: 'page', entries: [], corrupt: [] } : peer.scan(request, deadlineMs),
+          isWithheld()
+            ? { kind: 'page', entries: [], corrupt: [] }
+            : peer.scan(request, deadlineMs),
       });
     },
   },
@@ -264,7 +266,7 @@ function isOld(clock: Clock, key: Uint8Array, value: Uint8Array | undefined): bo
 }
 
 /** Alters the peer's answers: `change` rewrites a reply, and `instead` replaces a failure. */
-function answering<A extends RpcKind>(
+function withAlteredRpc<A extends RpcKind>(
   peer: Peer,
   asked: A,
   change?: (reply: RpcResponse<A>, request: RpcRequest<A>) => RpcResponse<A>,

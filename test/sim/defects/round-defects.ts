@@ -19,7 +19,7 @@ import {
   callLike,
   nameOf,
   restamped,
-  retold,
+  withAlteredApplyResponses,
   termsOf,
   withoutClockBound,
   wrapBatch,
@@ -42,7 +42,7 @@ const ELSEWHERE: NodeResponse = {
   receipt: undefined,
 };
 
-/** Many rounds of few keys at once, on a network slow enough for them to meet. */
+/** Many rounds on few keys, on a network that is slow enough for the rounds to overlap. */
 const CROWDED: Partial<Shape> = {
   thinkMs: 20,
   roundKeys: ['lin/0', 'mix/0'],
@@ -80,7 +80,7 @@ const LOSSY: Pick<KnownDefect, 'nodes' | 'faults' | 'shape'> = {
   },
 };
 
-/** Ways in which rounds could be wrong. */
+/** Defects in Paxos rounds. */
 export const ROUND_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'what wrong clocks have stamped hides what is written later',
@@ -193,7 +193,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     workloads: ['linear', 'mixed', 'observers'],
     ...LOSSY,
     peer: (peer) =>
-      retold(peer, ({ source }, answer) =>
+      withAlteredApplyResponses(peer, ({ source }, answer) =>
         source === 'copy' && answer.kind === 'kept' ? APPLIED : answer,
       ),
   },
@@ -221,7 +221,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     shape: CROWDED,
     node({ replica }) {
       const stamp = replica.stamp.bind(replica);
-      replica.stamp = async () => blunt(await stamp());
+      replica.stamp = async () => coarsen(await stamp());
     },
   },
   {
@@ -295,7 +295,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
 ];
 
 /**
- * Whatever the own replica of a coordinator answers is taken for the answers of the others, too.
+ * Makes a coordinator count its own replica's response as the response of every other replica too.
  */
 function countedTwice(): Pick<KnownDefect, 'node' | 'peer'> {
   const promised = new OwnAnswers<PrepareResponse>();
@@ -311,7 +311,7 @@ function countedTwice(): Pick<KnownDefect, 'node' | 'peer'> {
         prepare(Object.create(call, { onPrepared: { value: onPrepared } }) as PrepareCall, 0);
       };
       const itself = wrapPeer(replica, { apply: replica.apply.bind(replica) });
-      const told = retold(itself, (call, answer) => {
+      const told = withAlteredApplyResponses(itself, (call, answer) => {
         accepted.answered(call, answer);
         return answer;
       });
@@ -354,13 +354,13 @@ function withoutApplying(peer: Peer, isLost: (call: ApplyCall) => boolean): Peer
   });
 }
 
-/** What the record says of the request that was answered last. */
+/** The result code of the last request in the record's deduplication table. */
 function lastResult(record: Uint8Array): number | undefined {
   const dedupTable = decodeRecord(record)?.dedupTable;
   return dedupTable === undefined ? undefined : answeredIn(dedupTable).at(-1)?.result;
 }
 
-/** Coarse, and the same for all nodes. */
-function blunt(version: Version): Version {
+/** Rounds the version up to 32 ms and drops its writer id, so that ballots collide. */
+function coarsen(version: Version): Version {
   return { wallMs: Math.ceil(version.wallMs / 32) * 32, logical: 0, writerHi: 0, writerLo: 0 };
 }

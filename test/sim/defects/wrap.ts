@@ -1,3 +1,5 @@
+// Wrappers with which planted defects change single methods of a peer, store, coordinator or link.
+
 import { decodeRecord, encodeRecord } from '../../../src/core/records/record.js';
 import type { Version } from '../../../src/core/records/version.js';
 import type { Coordinator, Operation } from '../../../src/coordinator/request.js';
@@ -7,21 +9,21 @@ import type { Store, StoreBatch, StoreOpener } from '../../../src/io/ports/store
 import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
 import { CLOCK_BOUND_KEY } from '../../../src/replica/store/meta.js';
 
-/** Wraps a call, so that its caller gets an altered answer. */
-export function retold(
+/** Wraps a peer, so that each response to `apply` passes through `alter`. */
+export function withAlteredApplyResponses(
   peer: Peer,
-  retell: (call: ApplyCall, answer: ApplyResponse) => ApplyResponse,
+  alter: (call: ApplyCall, answer: ApplyResponse) => ApplyResponse,
 ): Peer {
   return wrapPeer(peer, {
     apply: (call, slot) => {
       const onApplied = (_: number, answer: ApplyResponse): void =>
-        call.onApplied(slot, retell(call, answer));
+        call.onApplied(slot, alter(call, answer));
       peer.apply({ ...termsOf(call), onApplied }, 0);
     },
   });
 }
 
-/** All of a call but who hears of its answer. */
+/** The fields of a call, without its response callback. */
 export function termsOf(call: ApplyCall): Omit<ApplyCall, 'onApplied'> {
   const { key, keyHash, record, source, horizon, guard } = call;
   const { deadlineMs, placementVersion, traceparent } = call;
@@ -122,7 +124,7 @@ type Changed<Call extends { readonly options: CallOptions }> = Partial<Omit<Call
 };
 
 /**
- * Each operation is changed before the coordinator sees it, or its answer before the client does.
+ * Replaces the fields that `change` returns in each operation, before the coordinator sees it.
  */
 export function wrapCoordinator(
   coordinator: Coordinator,
@@ -152,7 +154,7 @@ export function wrapCoordinator(
   };
 }
 
-/** Each call of an SDK is changed before it leaves. */
+/** Passes each call of an SDK to `send` instead of its link. */
 export function wrapLinker(linker: Linker, send: (call: NodeCall, link: Link) => void): Linker {
   return {
     open(endpoint, onState) {

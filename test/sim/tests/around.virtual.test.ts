@@ -1,6 +1,6 @@
-// A coordinator must work around a slow replica by itself. Each client here can reach only one node,
-// so the SDK cannot help by choosing another coordinator. pauses.virtual.test.ts tests the SDK.
-// Nodes are given by index: node 0 coordinates the requests under test. All times are virtual.
+// A coordinator must work around a slow replica by itself. Each client here can reach only one
+// node, so the SDK cannot help by choosing another coordinator. pauses.virtual.test.ts tests the
+// SDK. Nodes are given by index: node 0 coordinates the requests under test. All times are virtual.
 
 import { describe, expect, test } from 'vitest';
 import { withoutStages } from '../../features/transactions/interference.js';

@@ -1,5 +1,5 @@
-// The law `call-order`. In the workload `pipelines`, a client makes several calls on one key without
-// awaiting them, and the calls must take effect in the order in which they were made.
+// The law `call-order`. In the workload `pipelines`, a client makes several calls on one key
+// without awaiting them, and the calls must take effect in the order in which they were made.
 
 import { describe, expect, test } from 'vitest';
 import { KeyOrder } from '../../../src/client/requests/ordering/key-order.js';
@@ -18,8 +18,14 @@ const SHAPE = {
 };
 
 async function lawsBroken(seed: number, faults: FaultName[]): Promise<Law[]> {
-  const wish = { seed, nodes: 3, clients: 3, faultsMs: 1_500, workloads: ['pipelines'] } as const;
-  const { violations, isVoid } = await run({ ...wish, shape: SHAPE, faults });
+  const options = {
+    seed,
+    nodes: 3,
+    clients: 3,
+    faultsMs: 1_500,
+    workloads: ['pipelines'],
+  } as const;
+  const { violations, isVoid } = await run({ ...options, shape: SHAPE, faults });
   expect(isVoid).toBe(false);
   return lawsOf(violations);
 }
@@ -36,14 +42,14 @@ describe('with pipelined calls on one key', () => {
   test.each([38, 42, 53])(
     'all laws hold in seed %i, with the network and faults that the seed draws',
     async (seed) => {
-      const wish = {
+      const options = {
         seed,
         nodes: 3,
         clients: 3,
         faultsMs: 3_000,
         workloads: ['pipelines'],
       } as const;
-      expect((await run(wish)).violations).toEqual([]);
+      expect((await run(options)).violations).toEqual([]);
     },
   );
 

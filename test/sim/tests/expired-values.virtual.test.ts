@@ -2,7 +2,7 @@
 
 import { expect, test, vi } from 'vitest';
 import { ExpiredValues } from '../../../src/replica/tombstones/expired-values.js';
-import { run, type RunWish } from '../run.js';
+import { run, type SimRunOptions } from '../run.js';
 import { drawShape } from '../world/shape.js';
 
 const WORKLOADS = ['expiring', 'expiring', 'levels', 'linear', 'mixed'] as const;
@@ -12,7 +12,7 @@ function nameKeys(prefix: string, count: number): string[] {
 }
 
 /** A run with long faults, and so many keys that values expire before they are overwritten. */
-function wishFor(seed: number, replication: number): RunWish {
+function optionsFor(seed: number, replication: number): SimRunOptions {
   const upkeep = { ...drawShape({ seed }).upkeep, horizonEveryMs: 300, horizonLagMs: 1_500 };
   const keys = nameKeys('key/', 100);
   const roundKeys = [...nameKeys('lin/', 30), ...nameKeys('mix/', 30)];
@@ -24,13 +24,17 @@ test.each([3, 4, 6, 9])(
   'all laws hold while %i replicas replace expired values under faults',
   async (replication) => {
     using replace = vi.spyOn(ExpiredValues.prototype, 'replace');
-    const wishes: RunWish[] = [
-      { ...wishFor(replication, replication), workloads: WORKLOADS, faults: ['crash', 'isolate'] },
-      { ...wishFor(10 + replication, replication), workloads: WORKLOADS },
+    const runs: SimRunOptions[] = [
+      {
+        ...optionsFor(replication, replication),
+        workloads: WORKLOADS,
+        faults: ['crash', 'isolate'],
+      },
+      { ...optionsFor(10 + replication, replication), workloads: WORKLOADS },
       // The ordinary workloads add transactions and watchers, and this seed adds backups.
-      wishFor(4 * replication + 2, replication),
+      optionsFor(4 * replication + 2, replication),
     ];
-    for (const wish of wishes) expect((await run(wish)).violations).toEqual([]);
+    for (const options of runs) expect((await run(options)).violations).toEqual([]);
     // The runs prove something only if values were really replaced.
     const replicas = [...new Set(replace.mock.contexts as ExpiredValues[])];
     expect(replicas.reduce((sum, { replaced }) => sum + replaced, 0)).toBeGreaterThan(10);
@@ -39,7 +43,7 @@ test.each([3, 4, 6, 9])(
 
 test('the planted defect "values are replaced before they expire" violates the law of expiry', async () => {
   const { violations } = await run({
-    ...wishFor(1, 3),
+    ...optionsFor(1, 3),
     workloads: ['expiring'],
     faults: ['crash'],
     defect: {

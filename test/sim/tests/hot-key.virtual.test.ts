@@ -194,9 +194,9 @@ describe('when the coordinator of a hot key freezes', () => {
 });
 
 async function lawsBroken(seed: number, faults?: FaultName[]): Promise<Law[]> {
-  const wish = { seed, nodes: 3, clients: 5, faultsMs: 1_000, workloads: ['one-key'] } as const;
+  const options = { seed, nodes: 3, clients: 5, faultsMs: 1_000, workloads: ['one-key'] } as const;
   const shape = { ...DATA_CENTER, thinkMs: 1, skewMs: 0, upgrades: false };
-  const { violations, isVoid } = await run({ ...wish, shape, ...(faults && { faults }) });
+  const { violations, isVoid } = await run({ ...options, shape, ...(faults && { faults }) });
   expect(isVoid).toBe(false);
   return lawsOf(violations);
 }

@@ -23,8 +23,14 @@ const SHAPE = {
 };
 
 async function findViolations(seed: number, faults: FaultName[]): Promise<readonly Violation[]> {
-  const wish = { seed, nodes: 3, clients: 3, faultsMs: 600, workloads: ['write-pairs'] } as const;
-  const { violations, isVoid } = await run({ ...wish, shape: SHAPE, faults });
+  const options = {
+    seed,
+    nodes: 3,
+    clients: 3,
+    faultsMs: 600,
+    workloads: ['write-pairs'],
+  } as const;
+  const { violations, isVoid } = await run({ ...options, shape: SHAPE, faults });
   expect(isVoid).toBe(false);
   return violations;
 }

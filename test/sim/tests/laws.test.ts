@@ -1,5 +1,5 @@
-// Tests the checker on small, made-up histories. Each test gives it histories that satisfy a law and
-// histories that violate the law. The checker takes what clients saw (the history) and what the
+// Tests the checker on small, made-up histories. Each test gives it histories that satisfy a law
+// and histories that violate the law. The checker takes what clients saw (the history) and what the
 // disks held (the evidence). Times are in ms, and versions are strings that sort like real ones.
 
 import { describe, expect, test } from 'vitest';
@@ -58,7 +58,9 @@ function stored(version: string, value: string | undefined, node = 'n1'): Stored
   return { node, key: 'k', version, digest: `of ${version}`, tombstone, value };
 }
 
-/** All three replicas hold `held` at the end. `everStored` lists every record that reached a disk. */
+/**
+ * All three replicas hold `held` at the end. `everStored` lists every record that reached a disk.
+ */
 function evidence(
   held: StoredRecord | undefined,
   everStored: readonly StoredRecord[],

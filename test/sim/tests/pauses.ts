@@ -23,7 +23,9 @@ const KEYS = Array.from({ length: 12 }, (_, i) => `key/${i}`);
 /** So long that no timeout can be what ends a pause. */
 const TIMEOUT_MS = 60_000;
 const THINK_MS = 20;
-/** The time before a watch's fault. A watch can move only to a node that its feeder has compared. */
+/**
+ * The time before a watch's fault. A watch can move only to a node that its feeder has compared.
+ */
 const WATCH_HEALTHY_MS = 3_000;
 
 function eachWay(node: SimNode, hosts: number[], act: (from: number, to: number) => void): void {
@@ -170,7 +172,7 @@ export class Scene {
   }
 }
 
-export interface PauseWish {
+export interface PauseOptions {
   readonly kind: Kind;
   readonly fault: Fault;
   /** The node that has the fault: 0 is the preferred coordinator, 1 and 2 are those that follow. */
@@ -188,9 +190,9 @@ export interface Timed {
 }
 
 /** The requests of one steady caller, before and during a fault. */
-export function timeRequests(wish: PauseWish): Promise<Timed[]> {
-  const { kind, fault, node, seed = 1, faultMs = 2_000 } = wish;
-  const scene = new Scene(seed, wish.defect);
+export function timeRequests(options: PauseOptions): Promise<Timed[]> {
+  const { kind, fault, node, seed = 1, faultMs = 2_000 } = options;
+  const scene = new Scene(seed, options.defect);
   const { world } = scene;
   const { kernel } = world;
   return scene.play(async (kv) => {

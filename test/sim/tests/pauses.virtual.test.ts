@@ -1,5 +1,6 @@
 // The law `no-pause`: one slow node of three must not hold up requests, because the SDK and the
-// coordinators hedge. They must also not hedge without need. pauses.ts has the faults and the bounds.
+// coordinators hedge. They must also not hedge without need. pauses.ts has the faults and the
+// bounds.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -26,7 +27,8 @@ import { wrapLinker, wrapPeer } from '../defects/wrap.js';
 const ALL_KINDS = Object.keys(KINDS) as Kind[];
 /**
  * The nodes that get the fault, one per run; node 0 is the preferred coordinator. Plain requests
- * use all nodes alike, so one run is enough. A watch has one feeder, and rounds have one coordinator.
+ * use all nodes alike, so one run is enough. A watch has one feeder, and rounds have one
+ * coordinator.
  */
 const VICTIMS: Partial<Record<Kind, number[]>> = {
   watch: [0, 1, 2],

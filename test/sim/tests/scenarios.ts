@@ -1,4 +1,4 @@
-import type { RunWish } from '../run.js';
+import type { SimRunOptions } from '../run.js';
 import { cellShape } from '../world/cells.js';
 
 /**
@@ -10,7 +10,7 @@ export interface Scenario {
   /** What the bug was. */
   readonly story: string;
   readonly seeds: readonly number[];
-  readonly wish: Omit<RunWish, 'seed'>;
+  readonly options: Omit<SimRunOptions, 'seed'>;
 }
 
 export const SCENARIOS: readonly Scenario[] = [
@@ -18,7 +18,7 @@ export const SCENARIOS: readonly Scenario[] = [
     name: 'a read that misses its level while a replica was not asked',
     story: 'The coordinator looked for the answer of the replica that it had not asked, and threw.',
     seeds: [1, 2, 8, 11],
-    wish: {
+    options: {
       nodes: 3,
       faultsMs: 6_000,
       faults: ['disk-full', 'isolate', 'drop'],
@@ -30,13 +30,13 @@ export const SCENARIOS: readonly Scenario[] = [
     name: 'a write after a scan is stamped above what the scan read',
     story: 'The SDK observed the versions of gets and not those of scans.',
     seeds: [1, 2, 3],
-    wish: { nodes: 3, faultsMs: 4_000, faults: ['skew'], workloads: ['scans'] },
+    options: { nodes: 3, faultsMs: 4_000, faults: ['skew'], workloads: ['scans'] },
   },
   {
     name: 'a rescue after which none of the first members runs',
     story: 'The final reader knew only their addresses, and tried to connect forever.',
     seeds: [5, 38, 58],
-    wish: {
+    options: {
       faultsMs: 8_000,
       faults: [],
       workloads: ['levels'],

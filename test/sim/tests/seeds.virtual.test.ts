@@ -1,9 +1,10 @@
-// The main test of the simulation: ordinary runs, in which the seed draws the cluster and the faults.
+// The main test of the simulation: ordinary runs, in which the seed draws the cluster and the
+// faults.
 
 import { expect, test } from 'vitest';
 import { replayCommand, Totals } from '../report.js';
 import { run } from '../run.js';
-import { runMany, seedsFrom, wishOf } from '../simulate.js';
+import { runMany, seedsFrom, optionsOfJob } from '../simulate.js';
 
 /** `npm run test:long` continues with the seeds after the default. */
 const SEEDS = Number(process.env['SIM_SEEDS'] ?? 100);
@@ -35,7 +36,7 @@ test('all laws hold in a simulated cluster under random faults', async () => {
 test('the checker finds stale reads if it holds requests at ONE to the guarantees of QUORUM', async () => {
   const laws = new Set<string>();
   for (const job of seedsFrom(1, 4, { oneAsQuorum: true, nodes: 3, faultsMs: 5_000 })) {
-    for (const { law } of (await run(wishOf(job))).violations) laws.add(law);
+    for (const { law } of (await run(optionsOfJob(job))).violations) laws.add(law);
     if (laws.has('fresh-reads')) break;
   }
   expect(laws).toContain('fresh-reads');

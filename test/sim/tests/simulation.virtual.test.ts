@@ -42,10 +42,10 @@ describe('the checker', () => {
 });
 
 describe('all laws hold in the regression scenario:', () => {
-  for (const { name, wish, seeds } of SCENARIOS) {
+  for (const { name, options, seeds } of SCENARIOS) {
     test(name, async () => {
       for (const seed of seeds) {
-        const { violations } = await run({ ...wish, seed });
+        const { violations } = await run({ ...options, seed });
         expect(violations.map(({ law, problem }) => `${law}: ${problem}`)).toEqual([]);
       }
     });

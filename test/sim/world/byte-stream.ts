@@ -68,7 +68,9 @@ export class ByteStream {
     if (this.#unread.length > 0) this.to.post(0, () => this.#read());
   }
 
-  /** Discards unsent data, and this share (0 to 1) of what is in transit. The rest still arrives. */
+  /**
+   * Discards unsent data, and this share (0 to 1) of what is in transit. The rest still arrives.
+   */
   break(lostShare: number, onArrival: () => void): void {
     this.#unsent = [];
     if (this.#isBroken) return;

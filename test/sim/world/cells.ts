@@ -50,7 +50,8 @@ export function cellShape(seed: number): Partial<Shape> {
 
 /**
  * Destroys all replicas of a key but one, and rescues the cluster. Call it while the replicas are
- * equal: then no write may be lost, and every law still applies. Returns whether there was a rescue.
+ * equal: then no write may be lost, and every law still applies. Returns whether there was a
+ * rescue.
  */
 export async function rescue(world: World): Promise<boolean> {
   const { kernel, members, shape } = world;

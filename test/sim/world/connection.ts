@@ -1,5 +1,5 @@
-// What stands in for DNS, TCP, TLS and HTTP/2: a pair of byte streams, with an end for the real
-// client of a channel and one for its real server.
+// Simulates DNS, TCP, TLS and HTTP/2. A connection is a pair of byte streams. The real channel
+// client uses one end, and the real channel server the other.
 
 import { KvError } from '../../../src/core/errors.js';
 import type {

@@ -13,17 +13,17 @@ import type { World } from './world.js';
 
 /** Where a replaced machine returns. All nodes still have this address among their seeds. */
 export const FORMER_ADDRESS = 'former:7101';
-const LOOK_MS = 20;
-/** Longer than a process without the folder of a member must wait to be taken for it. */
+const POLL_MS = 20;
+/** How long an original stays down: longer than another process must wait to take its place. */
 const RESTART_MS = 4_000;
 
 const copyAddressOf = (id: string): string => `copy-of-${id}:7101`;
 const atCopy = (member: Member): Member => ({ ...member, address: copyAddressOf(member.id) });
 
 /**
- * Nodes that run on another folder than the member of their name has: copies, former machines, and
- * empty mount points. Copies run on the machines of the clients. Each method begins a fault, and
- * returns the function that ends it.
+ * Faults in which a node runs under a member's id, but on the wrong folder: a copy, that of a
+ * former machine, or an empty mount point. Copies run on the machines of the clients. Each method
+ * begins a fault, and returns the function that ends it.
  */
 export class Copies {
   #running: readonly SimNode[] = [];
@@ -55,18 +55,20 @@ export class Copies {
         seeds: seeds.map(({ address }) => address),
       });
     });
-    // The copies come first, and have all that their originals had.
+    // Take the originals down for a while, so that the up-to-date copies start first.
     if (stream.chance(0.5)) for (const original of originals) this.#restart(original);
     return this.#run(copies);
   }
 
   /**
    * An earlier state of one folder runs at another address, with settings that name the original
-   * cluster. A `former` machine has always been at that address, and the member has been rebuilt since.
+   * cluster. A `former` machine has always been at that address, and the member has been rebuilt
+   * since.
    */
   ofNode(stream: Stream, kind: 'copy' | 'former'): (() => void) | undefined {
-    const { members, forgetting } = this.world;
-    if (!this.#mayBegin || forgetting !== undefined || members.nodes.length < 2) return undefined;
+    const { members, nodeLosingData } = this.world;
+    if (!this.#mayBegin || nodeLosingData !== undefined || members.nodes.length < 2)
+      return undefined;
     const original = stream.pick(members.nodes);
     const disk = this.world.olderBackupOf(original, stream, kind === 'former');
     if (disk === undefined || this.world.looksLikeReplacement(disk)) return undefined;
@@ -85,8 +87,8 @@ export class Copies {
 
   /** Two of three replicas start on empty folders, and then on their own again. */
   lateVolumes(stream: Stream): (() => void) | undefined {
-    const { members, nodes, shape, forgetting } = this.world;
-    if (forgetting !== undefined || shape.spares > 0 || nodes.some(({ standIn }) => standIn))
+    const { members, nodes, shape, nodeLosingData } = this.world;
+    if (nodeLosingData !== undefined || shape.spares > 0 || nodes.some(({ standIn }) => standIn))
       return undefined;
     const replicas = idsOf(members.layout.replicasOf(0));
     if (replicas.length !== 3) return undefined;
@@ -150,9 +152,9 @@ export class Copies {
     const isRunning = (): boolean => this.#running === copies;
     void writeStrangeValues(this.world, copies[0] as SimNode, isRunning);
     const look = (): void => {
-      const problem = isRunning() ? this.#contact() : undefined;
+      const problem = isRunning() ? this.#findContact() : undefined;
       if (problem !== undefined) this.#broken('copies-apart', problem);
-      else if (isRunning()) this.world.kernel.schedule(LOOK_MS, undefined, look);
+      else if (isRunning()) this.world.kernel.schedule(POLL_MS, undefined, look);
     };
     look();
     return () => {
@@ -161,8 +163,11 @@ export class Copies {
     };
   }
 
-  /** Writes, hints and repairs go only to peers that are introduced. Clients go by the greeting. */
-  #contact(): string | undefined {
+  /**
+   * Describes any contact between a copy and the original cluster. It is enough to check connected
+   * peers, which alone get writes, hints and repairs, and the welcomes, which direct clients.
+   */
+  #findContact(): string | undefined {
     const { members, nodes } = this.world;
     const isOriginal = (at: string) => members.machines.some(({ address }) => address === at);
     for (const { id, node } of this.#running) {

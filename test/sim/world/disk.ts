@@ -16,10 +16,10 @@ export interface DiskUser {
 }
 
 export interface DiskLatency {
-  /** The mean of a synced commit. */
+  /** The mean time of a synced commit. */
   readonly syncMs: number;
   readonly readMs: number;
-  /** The next entries of a cursor. */
+  /** The mean time for a cursor to read its next entries. */
   readonly walkMs: number;
   readonly openMs: number;
 }
@@ -27,7 +27,7 @@ export interface DiskLatency {
 /** Called for every put at the moment when it reaches the disk. */
 export type DiskWitness = (key: Uint8Array, value: Uint8Array | undefined) => void;
 
-/** A put, or a delete where there is no value. Keys are text of the same order. */
+/** A put, or a delete if there is no value. The key is a string that sorts like its bytes. */
 export type Change = readonly [key: string, value: Uint8Array | undefined];
 
 interface Commit {
@@ -39,8 +39,8 @@ interface Commit {
 
 /** No call takes longer. A slower disk would count as failed. */
 const LONGEST_MS = 5_000;
-const HUNG_LOOK_MS = 50;
-/** What came before is in tables. */
+const HUNG_POLL_MS = 50;
+/** How many batches the write-ahead log holds. Older batches count as moved into table files. */
 const LOG_BATCHES = 64;
 const NO_VALUE = new Uint8Array(0);
 
@@ -52,11 +52,11 @@ const NO_VALUE = new Uint8Array(0);
 export class SimDisk {
   /** How many times slower than usual it is. */
   slowness = 1;
-  /** While it hangs, these calls are not answered. */
+  /** Which calls wait, without a response, until this field changes. */
   hangs: 'nothing' | 'writes' | 'everything' = 'nothing';
   /** No commit succeeds, and it cannot be opened. */
   full = false;
-  /** LevelDB cannot open the store, until that is set aside or salvaged. */
+  /** The store cannot be opened until it is set aside or salvaged. */
   unreadable = false;
   /** The probability that a commit fails. A failed commit may still appear after reopening. */
   failureChance = 0;
@@ -68,12 +68,12 @@ export class SimDisk {
   readonly #stream: Stream;
   readonly #latency: DiskLatency;
   #entries = new SortedEntries();
-  /** What undoes each batch that is not synced, oldest first. */
+  /** For each unsynced batch, the changes that undo it. Oldest first. */
   #unsynced: Change[][] = [];
-  /** Handed over and not answered, oldest first. */
-  #underWay: Commit[] = [];
+  /** The commits that were submitted and have not completed, oldest first. */
+  #pending: Commit[] = [];
   /** Batches whose commit failed. They may or may not be in the log. */
-  #limbo: Commit[] = [];
+  #failedCommits: Commit[] = [];
   /** The changes of each batch in the log, and how to undo them. Oldest first. */
   #log: { readonly changes: readonly Change[]; readonly undo: readonly Change[] }[] = [];
   #damaged = false;
@@ -85,7 +85,7 @@ export class SimDisk {
     this.#latency = latency;
   }
 
-  /** What a node of `user` opens. */
+  /** The port through which a node in the process `user` opens this disk. */
   opener(user: DiskUser): StoreOpener {
     return {
       open: () =>
@@ -135,12 +135,12 @@ export class SimDisk {
       this.#unsynced = [];
       if (lostTail) this.#log = [];
     }
-    const limbo = this.#limbo;
-    const underWay = this.#underWay;
-    this.#limbo = [];
-    this.#underWay = [];
+    const failedCommits = this.#failedCommits;
+    const pending = this.#pending;
+    this.#failedCommits = [];
+    this.#pending = [];
     this.#session = undefined;
-    const written = [...limbo, ...underWay];
+    const written = [...failedCommits, ...pending];
     const kept = lostTail ? 0 : this.#stream.below(written.length + 1);
     for (const commit of written.slice(0, kept)) this.#apply(commit.changes);
     this.torn += written.length - kept;
@@ -172,14 +172,14 @@ export class SimDisk {
     return this.#flipped.has(textOf(key));
   }
 
-  /** Everything on it, in order, as a reader of it would find it now. */
+  /** The entries in the range, in order, as a reader would find them now. */
   entries(range: StoreRange): readonly StoreEntry[] {
     return this.#entries
       .between(textOf(range.gte), textOf(range.lt))
       .map(([key, value]) => [bytesOf(key), value]);
   }
 
-  /** A copy of what is on it; {@link restore} puts it back, or says that its log is damaged. */
+  /** A copy of the contents, for {@link restore}. */
   backup(): SortedEntries {
     return this.#entries.copy();
   }
@@ -190,15 +190,15 @@ export class SimDisk {
     this.unreadable = false;
     this.#damaged = condition === 'damaged';
     this.#unsynced = [];
-    this.#limbo = [];
+    this.#failedCommits = [];
     this.#log = [];
     this.#flipped.clear();
   }
 
   /**
-   * The contents after the log has lost synced batches. `middle` loses any one, which opening
-   * skips. `end` loses the last few, which looks like an ordinary crash. Undefined if the log is
-   * empty.
+   * Returns the contents that the disk would have if its log lost synced batches. `middle` loses
+   * one batch anywhere. `end` loses the last few, which looks like an ordinary crash. Undefined if
+   * the log is too short.
    */
   withoutSynced(where: 'middle' | 'end', stream: Stream): SortedEntries | undefined {
     const log = this.#log;
@@ -212,7 +212,9 @@ export class SimDisk {
     return entries;
   }
 
-  /** The last batch reads as zeros, which looks like an ordinary crash. The store must be closed. */
+  /**
+   * The last batch reads as zeros, which looks like an ordinary crash. The store must be closed.
+   */
   loseLastWrite(): void {
     const last = this.#log.length > 1 ? this.#log.pop() : undefined;
     if (last !== undefined) this.#change(last.undo);
@@ -224,14 +226,14 @@ export class SimDisk {
 
   getMany(keys: readonly Uint8Array[], user: DiskUser): Promise<(Uint8Array | undefined)[]> {
     const wanted = keys.map(textOf);
-    // A read looks at some moment between being asked and being answered.
+    // A read sees the contents either at its start or at its end.
     const early = this.#stream.chance(0.5) ? this.#look(wanted) : undefined;
     return new Promise((resolve) => {
       this.#after(user, this.#latency.readMs, 'read', () => resolve(early ?? this.#look(wanted)));
     });
   }
 
-  /** What has nothing more to read costs no walk. */
+  /** A cursor over the range as it is now. A read at its end takes `readMs`, others `walkMs`. */
   snapshot(range: StoreRange, user: DiskUser, entries = this.#entries): StoreCursor {
     const found = entries.between(textOf(range.gte), textOf(range.lt));
     if (range.reverse === true) found.reverse();
@@ -260,16 +262,16 @@ export class SimDisk {
   commit(changes: readonly Change[], sync: boolean, user: DiskUser): Promise<void> {
     return new Promise((resolve, reject) => {
       if (!user.alive) return;
-      this.#underWay.push({ changes, sync, resolve, reject });
-      if (this.#underWay.length === 1) this.#work(user);
+      this.#pending.push({ changes, sync, resolve, reject });
+      if (this.#pending.length === 1) this.#processNextCommit(user);
     });
   }
 
-  /** Resolves when nothing is under way any more, and lets go of the disk. */
+  /** Waits for all submitted commits, and then unlocks the disk. */
   close(user: DiskUser): Promise<void> {
     return new Promise((resolve) => {
       const look = () => {
-        if (this.#underWay.length > 0) {
+        if (this.#pending.length > 0) {
           user.post(1, look);
           return;
         }
@@ -284,32 +286,33 @@ export class SimDisk {
     return this.#entries.sizeBytes();
   }
 
-  /** What a reader would find under the key, or find after the power failed now. */
+  /** The key's current value, read without delay. */
   holds(key: Uint8Array): Uint8Array | undefined {
     return this.#entries.get(textOf(key));
   }
 
-  #work(user: DiskUser): void {
-    const first = this.#underWay[0];
+  #processNextCommit(user: DiskUser): void {
+    const first = this.#pending[0];
     if (first === undefined) return;
     const meanMs = first.sync ? this.#latency.syncMs : this.#latency.readMs;
     this.#after(user, meanMs, 'write', () => {
-      this.#underWay.shift();
+      this.#pending.shift();
       const error = this.#complete(first);
       if (error === undefined) first.resolve();
       else first.reject(error);
-      this.#work(user);
+      this.#processNextCommit(user);
     });
   }
 
   #complete(commit: Commit): StoreError | undefined {
-    if (this.#limbo.length > 0) return new StoreError('failed', 'a commit before it failed');
+    if (this.#failedCommits.length > 0)
+      return new StoreError('failed', 'a commit before it failed');
     if (this.full) {
-      this.#limbo.push(commit);
+      this.#failedCommits.push(commit);
       return new StoreError('full', 'no space left on the disk');
     }
     if (this.#stream.chance(this.failureChance)) {
-      this.#limbo.push(commit);
+      this.#failedCommits.push(commit);
       return new StoreError('failed', 'the sync failed');
     }
     const undo = this.#apply(commit.changes);
@@ -320,9 +323,9 @@ export class SimDisk {
 
   /** Replays the log on opening: a prefix of the failed commits turns out to be durable. */
   #replay(): void {
-    const kept = this.#stream.below(this.#limbo.length + 1);
-    for (const commit of this.#limbo.splice(0, kept)) this.#apply(commit.changes);
-    this.#limbo = [];
+    const kept = this.#stream.below(this.#failedCommits.length + 1);
+    for (const commit of this.#failedCommits.splice(0, kept)) this.#apply(commit.changes);
+    this.#failedCommits = [];
     this.#unsynced = [];
   }
 
@@ -354,7 +357,7 @@ export class SimDisk {
   #after(user: DiskUser, meanMs: number, kind: 'read' | 'write', action: () => void): void {
     const look = (): void => {
       const isHung = this.hangs === 'everything' || (this.hangs === 'writes' && kind === 'write');
-      if (isHung) user.post(HUNG_LOOK_MS, look);
+      if (isHung) user.post(HUNG_POLL_MS, look);
       else action();
     };
     user.post(this.#delayMs(meanMs), look);

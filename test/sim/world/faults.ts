@@ -13,7 +13,7 @@ type Fault = (world: World, stream: Stream) => (() => void) | undefined;
 export const FAULTS = {
   /** A node is killed at any await, and restarts with its disk. */
   crash: (world, stream) => killNode(world, stream, false),
-  /** The same, and the machine loses what was not synced and what was on its way out. */
+  /** Like `crash`, but unsynced writes and outgoing messages are lost too. */
   power: (world, stream) => killNode(world, stream, true),
   /** A node is killed and restarts at once, before others have reconnected. */
   'quick-crash': (world, stream) => {
@@ -30,7 +30,7 @@ export const FAULTS = {
     node?.stop(stream.pick([0, 100, 2_000]));
     return node && (() => node.start());
   },
-  /** A node stands still. */
+  /** A node freezes. */
   pause(world, stream) {
     const node = upNode(world, stream);
     node?.pause();
@@ -63,7 +63,7 @@ export const FAULTS = {
   'former-machine': (world, stream) => world.copies.ofNode(stream, 'former'),
   /** Two nodes start before their volumes are mounted, and are restarted with them. */
   'late-volumes': (world, stream) => world.copies.lateVolumes(stream),
-  /** Two machines do not hear each other. */
+  /** The link between two machines is cut in both directions. */
   cut(world, stream) {
     const [a, b] = twoHosts(world, stream);
     return cutWays(world, [
@@ -71,18 +71,18 @@ export const FAULTS = {
       [b, a],
     ]);
   },
-  /** One does not hear the other. */
+  /** The link between two machines is cut in one direction. */
   'cut-one-way': (world, stream) => {
     const [a, b] = stream.shuffled(twoHosts(world, stream));
     return cutWays(world, [[a, b]]);
   },
-  /** One node, alone, with or without its clients. */
+  /** One node is cut off from all other nodes, and half of the time from the clients too. */
   isolate(world, stream) {
     const node = stream.pick(world.nodes).host;
     const others = stream.chance(0.5) ? world.hosts() : world.nodes.map(({ host }) => host);
     return cutWays(world, crossing([node], others));
   },
-  /** Two halves that do not hear each other; clients are on either side. */
+  /** The network splits into two halves, with clients on both sides. */
   halves(world, stream) {
     const hosts = stream.shuffled(world.hosts());
     const half = hosts.splice(0, hosts.length >> 1);
@@ -101,7 +101,7 @@ export const FAULTS = {
       for (const node of nodes) node.start();
     };
   },
-  /** Each node hears only its two neighbours. */
+  /** Each node reaches only its two neighbors. */
   ring(world) {
     const hosts = world.nodes.map(({ host }) => host);
     const ways = hosts.flatMap((a, i) =>
@@ -119,7 +119,7 @@ export const FAULTS = {
   split: (world, stream) => setChance(world, 'splitChance', stream.pick([0.1, 0.5])),
   /** Packets are lost, and each holds up its stream until it is sent again. */
   stall: (world, stream) => setChance(world, 'stallChance', stream.pick([0.002, 0.02, 0.1])),
-  /** Every way to and from one machine is slow. */
+  /** All links to and from one machine are slow. */
   delay(world, stream) {
     const host = someHost(world, stream);
     const slowness = stream.pick([5, 30, 200]);
@@ -134,7 +134,7 @@ export const FAULTS = {
       }
     };
   },
-  /** A connection breaks, with what it carried. */
+  /** A connection breaks, and loses some of the data in transit. */
   reset: (world) => (world.network.reset() ? () => {} : undefined),
   /** A clock is off by less than is allowed, or by a little more. */
   skew(world, stream) {
@@ -196,7 +196,7 @@ export const FAULTS = {
   /** One bit of one record flips. The guarantees allow this on only one replica of each key. */
   'bit-flip': (world, stream) => {
     // Together with a lost disk, this could destroy two copies of one key.
-    if (world.forgetting !== undefined || !world.members.mayLoseData) return undefined;
+    if (world.nodeLosingData !== undefined || !world.members.mayLoseData) return undefined;
     const node = stream.pick(world.nodes);
     const flipped = node.disk.flipBit(
       (storeKey) =>
@@ -209,16 +209,16 @@ export const FAULTS = {
     return () => {};
   },
   /** A node comes back with an empty disk. */
-  'empty-disk': (world, stream) => forgetful(world, stream, () => EMPTY),
+  'empty-disk': (world, stream) => loseData(world, stream, () => EMPTY),
   /** A node comes back with its disk as it was some time ago. */
   'old-disk': (world, stream) =>
-    forgetful(world, stream, (node) => world.olderBackupOf(node, stream)),
+    loseData(world, stream, (node) => world.olderBackupOf(node, stream)),
   /** A node restarts, and the checksums of its log show that data is missing. */
   'damaged-log': (world, stream) =>
-    forgetful(world, stream, (node) => node.disk.withoutSynced('middle', stream), 'damaged'),
+    loseData(world, stream, (node) => node.disk.withoutSynced('middle', stream), 'damaged'),
   /** A disk loses its last synced writes. Only what other nodes remember reveals that. */
   'lost-tail': (world, stream) =>
-    forgetful(world, stream, (node) => {
+    loseData(world, stream, (node) => {
       const disk = node.disk.withoutSynced('end', stream);
       return disk !== undefined && world.isKnownOlder(node, disk) ? disk : undefined;
     }),
@@ -229,14 +229,14 @@ export type FaultName = keyof typeof FAULTS;
 export const FAULT_NAMES = Object.keys(FAULTS) as FaultName[];
 
 /** These faults can lose writes that only one replica acknowledged, so they weaken some laws. */
-const FORGETTING: ReadonlySet<FaultName> = new Set([
+const DATA_LOSS_FAULTS: ReadonlySet<FaultName> = new Set([
   'empty-disk',
   'old-disk',
   'damaged-log',
   'lost-tail',
 ]);
 
-/** A copy is told from its original only while the other members keep their memory of it. */
+/** The faults that run copies of data folders. They need the shape `hasCopies`. */
 export const COPYING: ReadonlySet<FaultName> = new Set([
   'copied-cluster',
   'copied-node',
@@ -246,10 +246,10 @@ export const COPYING: ReadonlySet<FaultName> = new Set([
 export const REGION_FAULTS: readonly FaultName[] = ['region-cut', 'region-outage'];
 
 /**
- * These are left out by default. Targeted forms of other faults would occur too often, and those of
+ * These faults run only on request. `quick-crash` is a special case of `crash`, and the faults of
  * `copies.ts` and `regions.ts` have runs of their own.
  */
-const AIMED: ReadonlySet<FaultName> = new Set([
+const ON_REQUEST: ReadonlySet<FaultName> = new Set([
   'quick-crash',
   'late-volumes',
   ...COPYING,
@@ -265,9 +265,9 @@ const COSTLY: ReadonlySet<FaultName> = new Set(['other-cluster']);
  */
 export function defaultFaults(seed: number): readonly FaultName[] {
   return FAULT_NAMES.filter((name) => {
-    if (FORGETTING.has(name)) return seed % 3 === 0;
+    if (DATA_LOSS_FAULTS.has(name)) return seed % 3 === 0;
     if (name === 'jump-together') return seed % 3 === 1;
-    return !AIMED.has(name) && (seed % 4 === 0 || !COSTLY.has(name));
+    return !ON_REQUEST.has(name) && (seed % 4 === 0 || !COSTLY.has(name));
   });
 }
 
@@ -284,6 +284,7 @@ function setChance(
 
 const EMPTY = new SortedEntries();
 
+/** One direction of the link between two machines. */
 type Way = readonly [from: number | undefined, to: number | undefined];
 
 function cutWays(world: World, ways: readonly Way[]): () => void {
@@ -302,6 +303,7 @@ export function cutRegion(world: World, region: string): () => void {
   return cutWays(world, crossing(inside, outside));
 }
 
+/** Both directions of every link between the two groups of machines. */
 function crossing(one: readonly number[], other: readonly number[]): Way[] {
   return one.flatMap((a) =>
     other.flatMap((b): Way[] =>
@@ -346,23 +348,23 @@ function killNode(world: World, stream: Stream, power: boolean): (() => void) | 
  * Makes a node lose data, within the guarantees: one node at a time, and only if its keys have
  * other replicas.
  */
-function forgetful(
+function loseData(
   world: World,
   stream: Stream,
   diskOf: (node: SimNode) => SortedEntries | undefined,
   condition: 'intact' | 'damaged' = 'intact',
 ): (() => void) | undefined {
-  if (world.forgetting !== undefined || world.isAbstaining()) return undefined;
+  if (world.nodeLosingData !== undefined || world.isAbstaining()) return undefined;
   if (world.members.layout.placement.replicas < 2 || !world.members.mayLoseData) return undefined;
   const node = upNode(world, stream);
   const disk = node && world.members.layout.has(node.id) ? diskOf(node) : undefined;
   if (node === undefined || disk === undefined) return undefined;
-  world.forgets(node, disk);
+  world.beginDataLoss(node, disk);
   node.crash(true);
   return () => {
     node.crash(true);
     node.disk.restore(disk, condition);
-    world.hasLost(node);
+    world.onDiskReplaced(node);
     node.start();
   };
 }

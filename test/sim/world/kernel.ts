@@ -1,8 +1,8 @@
 import { Trace } from './trace.js';
 
 /**
- * In real time. A run never yields to the event loop, so a test's own timeout cannot end it. Runs
- * from the command line may have any length.
+ * The real time after which a run in a test counts as hanging. A run never yields to the event
+ * loop, so the test's own timeout cannot end it. Runs from the command line may have any length.
  */
 const HANG_TIMEOUT_MS = process.env['VITEST'] === undefined ? Infinity : 600_000;
 const EVENTS_PER_HANG_CHECK = 65_536;
@@ -17,7 +17,7 @@ export interface Owner {
   countDown(): void;
 }
 
-/** Something that happens at a moment of virtual time. Cancelled by taking its action away. */
+/** An action that is scheduled in virtual time. To cancel it, set `action` to undefined. */
 export interface SimEvent {
   readonly atMs: number;
   readonly order: number;
@@ -55,7 +55,7 @@ export class Kernel {
     return this.#fired;
   }
 
-  /** A number above all given before: orders what happens at one moment. */
+  /** Returns an increasing sequence number, which orders things that happen at the same time. */
   nextOrder(): number {
     return this.#order++;
   }
@@ -72,8 +72,8 @@ export class Kernel {
   }
 
   /**
-   * Resolves after `delayMs`; for what stands outside every process, such as the schedule of
-   * faults.
+   * Resolves after `delayMs`. For code outside all processes, such as the fault injector, because
+   * no pause or crash affects it.
    */
   sleep(delayMs: number): Promise<void> {
     return new Promise((resolve) => {
@@ -97,14 +97,17 @@ export class Kernel {
     return await result;
   }
 
-  /** Fires events until `isDone` or until none is left. Rejects if an event throws, or the run hangs. */
+  /**
+   * Fires events until `isDone` or until none is left. Rejects if an event throws, or the run
+   * hangs.
+   */
   async fireUntil(isDone: () => boolean): Promise<void> {
     const deadlineMs = performance.now() + HANG_TIMEOUT_MS;
     const isHanging = () =>
       this.#fired % EVENTS_PER_HANG_CHECK === 0 && performance.now() > deadlineMs;
     await new Promise<void>((resolve, reject) => {
-      // The microtask runs after all that are queued and what they queue; the tick runs when they
-      // have run dry.
+      // A tick that is requested from a microtask runs only when no microtask is left. So all
+      // promises settle before the next event fires.
       const resolved = Promise.resolve();
       const hop = () => void resolved.then(later);
       const later = () => process.nextTick(step);

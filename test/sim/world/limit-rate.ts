@@ -2,7 +2,9 @@
 
 import type { SimNode } from './node.js';
 
-/** A busy node starts the requests of this much time together, so that they share frames and syncs. */
+/**
+ * A busy node starts the requests of this much time together, so that they share frames and syncs.
+ */
 const BATCH_MS = 10;
 
 /** Makes the node start its clients' requests in the order of arrival, one every `costMs`. */

@@ -4,6 +4,7 @@ import type { Kernel } from './kernel.js';
 import type { SimProcess } from './process.js';
 import type { Stream } from './seed.js';
 
+/** The timing of a healthy network. */
 export interface NetworkTempo {
   /** The mean delay of a message. Most of it is fixed for each pair of machines. */
   readonly delayMs: number;
@@ -29,11 +30,16 @@ export interface Listener {
 
 export interface OpenConnection {
   readonly processes: readonly SimProcess[];
-  /** Loses this share (0 to 1) of what is in transit. Each end notices after the rest has arrived. */
+  /**
+   * Loses this share (0 to 1) of what is in transit. Each end notices after the rest has arrived.
+   */
   break(lostShare: number): void;
 }
 
-/** The machines, the links between them, and the faults of those links. */
+/**
+ * The machines, the links between them, and the faults of those links. A machine is a host index,
+ * and a "way" is one direction of the link between two machines.
+ */
 export class Network {
   readonly kernel: Kernel;
   readonly stream: Stream;
@@ -41,11 +47,13 @@ export class Network {
   readonly deliveries = new DeliveryWatch();
   /** How often something has arrived at a process. */
   arrivals = 0;
-  /** When the last message arrives that was sent over a slow way. */
+  /** The latest arrival time of any message that was sent over a slowed link. */
   lastSlowArrivalMs = 0;
   /** How likely a single call or response is lost. */
   dropChance = 0;
-  /** How likely a single call or response is overtaken by later ones, beyond the tail of the tempo. */
+  /**
+   * How likely a single call or response is overtaken by later ones, beyond the tail of the tempo.
+   */
   reorderChance = 0;
   /** How likely a chunk of a stream is cut short, and how likely it must be retransmitted. */
   splitChance = 0;
@@ -85,7 +93,7 @@ export class Network {
     this.#listeners[listener.process.host] = listener;
   }
 
-  /** Nothing gets from one machine to the other any more. */
+  /** Blocks all messages in this one direction. */
   cut(from: number, to: number): void {
     if (from !== to) this.#isCut[this.#way(from, to)] = 1;
   }
@@ -106,7 +114,7 @@ export class Network {
     this.#addedMs[this.#way(from, to)] = addedMs;
   }
 
-  /** Every way is open, quick and faithful again. */
+  /** Ends all network faults. */
   heal(): void {
     this.dropChance = this.reorderChance = this.splitChance = this.stallChance = 0;
     this.#slowness.fill(1);
@@ -121,7 +129,7 @@ export class Network {
     }
   }
 
-  /** Breaks one connection, as a middlebox does that forgets it. False: there is none. */
+  /** Breaks a random connection, as a middlebox might. Returns false if there is none. */
   reset(): boolean {
     if (this.connections.size === 0) return false;
     this.stream.pick([...this.connections]).break(this.stream.fraction());
@@ -129,8 +137,8 @@ export class Network {
   }
 
   /**
-   * Tells `from`, after a round trip, who listens on `host`; undefined if nobody does. A paused
-   * process or a cut link delays the answer for as long as it `isWanted`.
+   * After a round trip, calls `onAnswer` with the listener on `host`, or undefined if there is
+   * none. While the listener is paused or the link is cut, retries until `isWanted` returns false.
    */
   dial(
     from: SimProcess,

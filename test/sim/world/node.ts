@@ -26,7 +26,7 @@ import { NO_OBSERVER } from '../../support/no-observer.js';
 
 /** The pause before another attempt to start a node that failed to start. */
 const START_AGAIN_MS = 500;
-/** Some 300 entries, so that watchers which fall behind are forgotten. */
+/** Only about 300 entries, so that watches which fall behind are reset. */
 const CHANGE_BUFFER_BYTES = 16 * 1024;
 
 /** A machine that runs a node. Its disk and clock outlive the node's processes. */
@@ -49,6 +49,7 @@ export interface MachineParts {
 
 type PeerLinks = ReturnType<typeof createPeerLinks>;
 
+/** Runs the real node on a simulated machine, and starts, stops, freezes or kills its process. */
 export class SimNode {
   readonly id: string;
   readonly parts: MachineParts;
@@ -56,24 +57,26 @@ export class SimNode {
   process: SimProcess | undefined;
   /** Undefined while it is down or starting. */
   node: Node | undefined;
-  /** Its server and what that calls, from the end of a start until the process dies. */
+  /**
+   * The server and the coordinator behind it. Set from the end of a start until the process dies.
+   */
   server: SimServer | undefined;
   coordinator: Coordinator | undefined;
   /** The links of its latest process. */
   links: PeerLinks | undefined;
-  /** For each resolved timestamp that it gave to a watch, how far its clock was ahead at most. */
+  /** For each resolved timestamp given to a watch, the most that this node's clock was ahead. */
   readonly clockErrorsMs = new Map<number, number>();
   /** The features of the release with which it starts next. */
   knows = KNOWN_FEATURES;
-  /** What its seeds tell it at its next start. */
+  /** Overrides settings at the next start, as information from seed nodes would. */
   seeded: Partial<NodeSettings> = {};
-  /** What it starts on in place of its disk. Change it only while the node is down. */
+  /** A disk to start on instead of the node's own. Change it only while the node is down. */
   standIn: SimDisk | undefined;
   /** The error of the last start that failed. */
   startFailure: unknown;
-  #incarnations = 0;
-  /** Whether it is meant to run, whatever it does now. */
-  #wanted = false;
+  #starts = 0;
+  /** Whether the node should run. If so, it is started again after a failed start or a stop. */
+  #shouldRun = false;
 
   constructor(parts: MachineParts) {
     this.id = parts.identity.node;
@@ -92,15 +95,15 @@ export class SimNode {
     return this.parts.host;
   }
 
-  /** Starts a process, and another one when the first cannot open the disk. */
+  /** Starts a process, and keeps retrying if the node fails to start. */
   start(): void {
-    this.#wanted = true;
+    this.#shouldRun = true;
     if (this.process !== undefined) return;
     const { kernel, clock, random } = this.parts;
-    this.#incarnations++;
+    this.#starts++;
     const process = new SimProcess(kernel, this.id, this.host, clock, random);
     this.process = process;
-    process.say(`starts for the ${this.#incarnations}. time`);
+    process.say(`starts for the ${this.#starts}. time`);
     void this.#run(process);
   }
 
@@ -117,7 +120,7 @@ export class SimNode {
       process.say(`cannot start: ${String(error)}`);
       this.#kill(process, false);
       this.parts.kernel.schedule(START_AGAIN_MS, undefined, () => {
-        if (this.#wanted) this.start();
+        if (this.#shouldRun) this.start();
       });
       return;
     }
@@ -126,7 +129,7 @@ export class SimNode {
 
   /** Kills the process. With `power`, unsynced writes and outgoing messages are lost too. */
   crash(power: boolean): void {
-    this.#wanted = false;
+    this.#shouldRun = false;
     if (this.process === undefined) return;
     this.process.say(power ? 'loses power' : 'is killed');
     this.#kill(this.process, power);
@@ -143,7 +146,7 @@ export class SimNode {
   stop(graceMs: number): void {
     const { process, node } = this;
     if (process === undefined || node === undefined) return;
-    this.#wanted = false;
+    this.#shouldRun = false;
     this.node = undefined;
     process.say('is stopping');
     void this.#end(process, node, graceMs);
@@ -162,7 +165,7 @@ export class SimNode {
     if (!process.alive) return;
     process.say('has stopped');
     this.#kill(process, false);
-    if (this.#wanted) this.start();
+    if (this.#shouldRun) this.start();
   }
 
   pause(): void {

@@ -10,7 +10,7 @@ export const START_WALL_MS = 1_700_000_000_000;
 export class MachineClock implements Clock {
   readonly #kernel: Kernel;
   #rate: number;
-  /** What the wall showed, and the monotonic clock, at `#sinceMs`. */
+  /** The readings of the wall clock and the monotonic clock at the virtual time `#sinceMs`. */
   #wallBaseMs: number;
   #monotonicBaseMs: number;
   #sinceMs = 0;
@@ -36,18 +36,18 @@ export class MachineClock implements Clock {
     return this.#monotonicBaseMs + (this.#kernel.nowMs - this.#sinceMs) * this.#rate;
   }
 
-  /** How far the wall is ahead of true time. */
+  /** How far the wall clock is ahead of true time. */
   get skewMs(): number {
     return this.wallMs() - (START_WALL_MS + this.#kernel.nowMs);
   }
 
-  /** The furthest that the wall has been from true time so far, either way. */
+  /** The furthest that the wall clock has been from true time so far, either way. */
   get worstErrorMs(): number {
     this.#noteError();
     return this.#worstErrorMs;
   }
 
-  /** Sets the wall to `skewMs` ahead of true time, at once. The monotonic clock does not move. */
+  /** Sets the wall clock to `skewMs` ahead of true time. The monotonic clock does not move. */
   setSkew(skewMs: number): void {
     this.#rebase();
     this.#wallBaseMs = START_WALL_MS + this.#kernel.nowMs + skewMs;
@@ -71,7 +71,7 @@ export class MachineClock implements Clock {
     return this.#rate;
   }
 
-  /** An error grows evenly between two changes of the clock, so it is worst at one of them. */
+  /** The error is linear between two adjustments, so it is enough to sample it at each one. */
   #noteError(): void {
     this.#worstErrorMs = Math.max(this.#worstErrorMs, Math.abs(this.skewMs));
   }
@@ -133,7 +133,7 @@ export class SimProcess implements Owner {
     this.#deferred.push(event);
   }
 
-  /** Ends it between two instructions: nothing of it runs any more. */
+  /** Ends the process at once. None of its pending events fire. */
   kill(lostInFlight: boolean): void {
     if (!this.#alive) return;
     this.#alive = false;
@@ -161,7 +161,7 @@ export class SimProcess implements Owner {
     if (this.#alive) this.#paused = true;
   }
 
-  /** What fell due meanwhile happens now, in the order in which it did. */
+  /** Fires the events that became due during the pause, in their original order. */
   resume(): void {
     if (!this.#paused) return;
     this.#paused = false;
@@ -176,6 +176,7 @@ export class SimProcess implements Owner {
     }
   }
 
+  /** Adds a line to the readable trace. */
   say(what: string): void {
     this.kernel.trace.say(this.kernel.nowMs, this.name, what);
   }

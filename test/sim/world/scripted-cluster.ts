@@ -14,7 +14,9 @@ import { SimNode } from './node.js';
 import { MachineClock } from './process.js';
 import { createStream } from './seed.js';
 
-/** Every message takes 1 ms and a disk takes no time, so events come in the order of their causes. */
+/**
+ * Every message takes 1 ms and a disk takes no time, so events come in the order of their causes.
+ */
 const TEMPO = { delayMs: 0.1, grainMs: 1, tailChance: 0 };
 const DISK = { syncMs: 0, readMs: 0, walkMs: 0, openMs: 0 };
 
@@ -28,7 +30,7 @@ export class ScriptedCluster {
   via = (_from: string, peer: Peer): Peer => peer;
   readonly #network: Network;
   readonly #machines: readonly SimNode[];
-  /** Wrong addresses in a member list: the cluster that the pair `FROM TO` leads to. */
+  /** For the key `FROM TO`, the cluster that node FROM reaches by mistake when it dials node TO. */
   readonly #misrouted = new Map<string, ScriptedCluster>();
 
   /** `beside`: a cluster of the same name, size and ids, whose network and time this one shares. */
@@ -135,7 +137,9 @@ export class ScriptedCluster {
     }
   }
 
-  /** Skips all backoffs. Otherwise a node that has started is dialed only after its own handshake. */
+  /**
+   * Skips all backoffs. Otherwise a node that has started is dialed only after its own handshake.
+   */
   reconnect(): void {
     for (const link of this.#machines.flatMap(({ links }) => links?.all ?? [])) link.reconnectNow();
   }
@@ -147,12 +151,12 @@ export class ScriptedCluster {
     await this.advance(10);
   }
 
-  /** From its next start on, `from` finds at the address of `to` the namesake in `cluster`. */
+  /** From its next start on, `from` reaches the node `to` of `cluster` instead of its own peer. */
   misroute(from: string, to: string, cluster: ScriptedCluster): void {
     this.#misrouted.set(`${from} ${to}`, cluster);
   }
 
-  /** No message gets from one of the two nodes to the other any more. */
+  /** Cuts the link between the two nodes, in both directions. */
   cut(one: string, other: string): void {
     const [a, b] = [this.#machine(one).host, this.#machine(other).host];
     this.#network.cut(a, b);

@@ -75,7 +75,9 @@ export class SimServer implements Listener {
     );
   }
 
-  /** Stops accepting calls, waits up to `graceMs` for those in flight, and breaks all connections. */
+  /**
+   * Stops accepting calls, waits up to `graceMs` for those in flight, and breaks all connections.
+   */
   async close(graceMs: number): Promise<void> {
     this.isListening = false;
     for (const channel of this.#channels.keys()) channel.drain();

@@ -10,7 +10,7 @@ import type { DiskLatency } from './disk.js';
 import type { NetworkTempo } from './network.js';
 import { createStream } from './seed.js';
 
-/** What a run is made of. Drawn from the seed, except for what is asked for. */
+/** The parameters of a run. The seed determines those that the caller does not set. */
 export interface Shape {
   readonly seed: number;
   readonly nodes: number;
@@ -32,14 +32,14 @@ export interface Shape {
   /** How often background work runs: much more often than in production, so short runs cover it. */
   readonly upkeep: MaintenanceTiming;
   readonly disk: DiskLatency;
-  /** Mostly so little that keys and records displace each other. */
+  /** Usually so small that keys and records evict each other from the caches. */
   readonly memory: MemoryPlan;
   /** Default: those of a small node. */
   readonly channelLimits?: ChannelLimits;
   /** The skew of the machines' clocks, and their drift in seconds per second. */
   readonly skewMs: number;
   readonly driftRate: number;
-  /** How long faults come. */
+  /** The duration of the phase in which faults are injected. */
   readonly faultsMs: number;
   /** The mean time between two faults, and how many may overlap. */
   readonly faultGapMs: number;
@@ -49,7 +49,8 @@ export interface Shape {
   /** Whether nodes change their release while the faults last (upgrades.ts). */
   readonly upgrades: boolean;
   /**
-   * Machines beside the members. If there are any, members change (../growth/member-changes.ts).
+   * The number of spare machines. If there are any, members change during the run
+   * (features/membership/member-changes.ts).
    */
   readonly spares: number;
   /** Whether nodes keep addresses on disk and ask a seed, as the faults with copies need it. */
@@ -68,7 +69,7 @@ interface ChannelLimits extends ByteLimits {
   readonly windowBytes: number;
 }
 
-export interface ShapeWish {
+export interface ShapeOptions {
   readonly seed: number;
   readonly nodes?: number;
   readonly clients?: number;
@@ -83,8 +84,8 @@ const CLIENTS = 10;
 const KIB = 1024;
 
 /**
- * So little memory for the workload `large-values` that calls wait, reads run twice, channels pause, and stalled
- * clients are evicted. A paused channel is charged 1 MiB.
+ * So little memory for the workload `large-values` that calls wait, reads run twice, channels
+ * pause, and clients that stop reading are evicted. A paused channel is charged 1 MiB.
  */
 export const TIGHT_LIMITS: ChannelLimits = {
   windowBytes: 48 * KIB,
@@ -93,9 +94,9 @@ export const TIGHT_LIMITS: ChannelLimits = {
   bufferBytes: 2_200 * KIB,
 };
 
-export function drawShape(wish: ShapeWish): Shape {
-  const stream = createStream(wish.seed, 'shape');
-  const nodes = wish.nodes ?? stream.pick([3, 3, 3, 3, 3, 3, 3, 1, 2, 4, 5]);
+export function drawShape(options: ShapeOptions): Shape {
+  const stream = createStream(options.seed, 'shape');
+  const nodes = options.nodes ?? stream.pick([3, 3, 3, 3, 3, 3, 3, 1, 2, 4, 5]);
   const replication = stream.pick([3, 3, 3, 3, 2, 5]);
   const zones = stream.pick([1, 2, nodes, nodes]);
   const members = Array.from({ length: nodes }, (_, i) => ({
@@ -105,13 +106,13 @@ export function drawShape(wish: ShapeWish): Shape {
   }));
   const keyCount = stream.pick([2, 5, 12, 30]);
   return {
-    seed: wish.seed,
+    seed: options.seed,
     nodes,
     replication,
     members,
     keyGroups: false,
-    clients: wish.clients ?? CLIENTS,
-    hasAccess: wish.seed % 5 === 0,
+    clients: options.clients ?? CLIENTS,
+    hasAccess: options.seed % 5 === 0,
     keys: Array.from({ length: keyCount }, (_, i) => `key/${String(i).padStart(2, '0')}`),
     roundKeys: ['lin/0', 'lin/1', 'lin/2', 'mix/0', 'mix/1', 'mix/2'],
     thinkMs: stream.pick([40, 80, 160]),
@@ -137,11 +138,11 @@ export function drawShape(wish: ShapeWish): Shape {
       maxRequestMs: LONGEST_REQUEST_MS,
     },
     driftRate: stream.pick([0, 0.0001, 0.001]),
-    faultsMs: wish.faultsMs ?? DEFAULT_FAULTS_MS,
+    faultsMs: options.faultsMs ?? DEFAULT_FAULTS_MS,
     faultGapMs: stream.pick([150, 400, 1_000, 2_500]),
     faultLastsMs: [200, 1_000, 3_000, 8_000],
     faultsAtOnce: stream.pick([1, 2, 3, 5]),
-    upgrades: wish.seed % 7 === 0,
+    upgrades: options.seed % 7 === 0,
     spares: 0,
     memory: {
       ...SMALL_MEMORY,

@@ -14,7 +14,7 @@ import { connectTo } from '../../features/watch/sim-watcher.js';
 
 export const NO_BYTES = new Uint8Array(0);
 
-/** Plays a scene on simulated nodes with right clocks and no faults. */
+/** Runs `scene` in virtual time, on simulated nodes with correct clocks and no faults. */
 export function withSimCluster<T>(
   nodes: number,
   upkeep: Partial<MaintenanceTiming>,
@@ -40,6 +40,7 @@ export function withSimCluster<T>(
   });
 }
 
+/** A test's handle on a running simulated cluster. Nodes are named n1, n2, and so on. */
 export class SimCluster {
   #count = 0;
 
@@ -49,7 +50,7 @@ export class SimCluster {
     return this.world.clockOf(0).wallMs();
   }
 
-  /** The nodes on which calls of watches wait. */
+  /** The nodes that have a pending long poll of a watch. */
   get feeders(): SimNode[] {
     return this.world.nodes.filter(
       ({ node }) => (node?.coordinator.feeder.status().calls ?? 0) > 0,
@@ -68,6 +69,7 @@ export class SimCluster {
     return this.machine(id).clock.monotonicMs() + inMs;
   }
 
+  /** Connects an SDK. With `awaitsAll`, waits until it is connected to every member. */
   async connect(awaitsAll = true): Promise<Kv<string>> {
     const kv = await connectTo(this.world, `c${this.#count++}`, (link, ...call) =>
       link.fetchPage(...call),
@@ -80,7 +82,7 @@ export class SimCluster {
     return this.world.kernel.sleep(ms);
   }
 
-  /** Resolves with the virtual time that it took. */
+  /** Waits until `holds` is true, and returns how many virtual ms that took. */
   async until(holds: () => boolean): Promise<number> {
     for (let ms = 0; ms < 30_000; ms += 5) {
       if (holds()) return ms;
@@ -89,7 +91,7 @@ export class SimCluster {
     throw new Error(`never so: ${String(holds)}`);
   }
 
-  /** Flips a bit of a record on disk. The replica knows of it, as after a scrub. */
+  /** Flips a bit of a record on disk, and starts a sweep so that the replica notices. */
   damage(id: string, name: string): void {
     const key = Buffer.from(name, 'latin1');
     this.machine(id).disk.flipBit((storeKey) => Buffer.compare(storeKey, recordKey(key)) === 0);

@@ -37,7 +37,7 @@ export class Strangers {
     const { shape, nodes } = this.#world;
     if (shape.spares > 0) return undefined;
     if (shape.nodes < 2 || shape.nodes > shape.clients || this.#wrong.size > 0) return undefined;
-    if (this.#nodes.length === 0) this.#found();
+    if (this.#nodes.length === 0) this.#startCluster();
     // A node without a cluster identity would rightly join the cluster that it is pointed at.
     const isOther = this.#nodes.every(hasCluster) && stream.chance(0.5);
     const node = stream.pick(isOther ? this.#nodes : nodes);
@@ -53,7 +53,7 @@ export class Strangers {
     };
   }
 
-  /** It is gone for good. */
+  /** Shuts the other cluster down for good. */
   end(): void {
     for (const node of this.#nodes) node.crash(true);
     this.#nodes = [];
@@ -65,7 +65,7 @@ export class Strangers {
     return shape.nodes + shape.members.findIndex((member) => member.address === address);
   }
 
-  #found(): void {
+  #startCluster(): void {
     this.#nodes = this.#world.nodes.map((namesake, index) => {
       const { parts } = namesake;
       const { seed, nodes, disk } = this.#world.shape;
@@ -90,7 +90,7 @@ export class Strangers {
   }
 }
 
-/** Writes every key through a node that is no member, as soon as that takes writes. */
+/** Writes every key through a node outside the cluster. No client may ever read these values. */
 export async function writeStrangeValues(
   world: World,
   through: SimNode,

@@ -1,3 +1,6 @@
+// Simulates rolling upgrades. An earlier release is today's code with a shorter list of known
+// features (`SimNode.knows`).
+
 import {
   filterFormatFeatures,
   listMissing,

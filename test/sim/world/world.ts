@@ -71,11 +71,13 @@ import type { StoredIdentity } from '../../../src/replica/folder/stored-identity
 /** How often a backup of every disk is made, for the fault that puts an old one back. */
 const BACKUP_MS = 5_000;
 
-interface Forgetting {
+/** A fault in progress that replaces a node's disk with an empty or an older one. */
+interface DataLoss {
   readonly node: SimNode;
-  /** Of the disk that it comes back with. */
+  /** The incarnation on the replacement disk. Undefined if that disk is empty. */
   readonly incarnation: Uint8Array | undefined;
-  hasLost: boolean;
+  /** Whether the disk has been replaced yet. */
+  isDiskReplaced: boolean;
 }
 
 /** A cluster and its clients, built from one seed, with the facts that the checker needs. */
@@ -89,9 +91,9 @@ export class World {
   /** Another cluster, for the fault that mixes up their addresses. */
   readonly strangers = new Strangers(this);
   readonly copies = new Copies(this);
-  /** Those that run now. */
+  /** The clients that are running. */
   readonly clients: SimClient[] = [];
-  /** Whatever went wrong that no law speaks of. */
+  /** Failures that no specific law covers. They are reported as `clean-run`. */
   readonly problems: string[] = [];
   readonly access = new AccessLaw(this);
   readonly transactions = new RecordedTransactions(() => this.kernel.nowMs);
@@ -103,20 +105,20 @@ export class World {
   readonly pipelines = new Pipelines();
   readonly writePairs = new WritePairs();
   readonly oneKey = new OneKey(() => this.kernel.nowMs);
-  /** False: a clock was further off than is allowed. */
+  /** False once a clock has been further off than is allowed. */
   clocksSane = true;
-  /** True: a disk was emptied or put back. */
+  /** Whether any disk was emptied, or restored to an older state. */
   forgot = false;
-  #forgetting: Forgetting | undefined;
+  #dataLoss: DataLoss | undefined;
   /** When the faults ended; what clients do after that proves little. */
   healedMs = Number.POSITIVE_INFINITY;
-  /** Laws that were seen broken while the run went on. */
+  /** Violations that were found during the run, and not in its history afterwards. */
   readonly broken: Violation[] = [];
-  /** From when on nothing of the faults is left. */
+  /** The time from which no effect of a fault is left. */
   settledMs = Number.POSITIVE_INFINITY;
   /** Shared by the budgets of all nodes. */
   readonly #channelLimits;
-  #going = true;
+  #isRunning = true;
   #tokens = 0;
   #clientsMade = 0;
   readonly members: MemberWatch;
@@ -131,12 +133,13 @@ export class World {
   /** How many disks each node has lost. */
   readonly #disksLost = new Map<string, number>();
   readonly #horizons: HorizonWatch;
-  /** What scrubs found on disks that nobody damaged. */
-  readonly #scrubbed: string[] = [];
+  /** The hash tree errors that scrubs found on undamaged disks. */
+  readonly #scrubErrors: string[] = [];
   readonly #backups = new Map<SimNode, SortedEntries[]>();
   readonly #workloads: readonly WorkloadName[];
   /**
-   * The version of each record that a flipped bit has hit, on one node at most, by its store key.
+   * The version of each record in which a bit was flipped, by store key. Each key is damaged on at
+   * most one node.
    */
   readonly #damage = new Map<string, Version>();
 
@@ -170,7 +173,7 @@ export class World {
     this.nodes = all.map((member, at) => this.#makeNode(member, hostAt(at)));
   }
 
-  /** Every machine's place in the network: nodes first, then clients. */
+  /** The indexes of all machines in the network: nodes, then clients, then spare nodes. */
   hosts(): number[] {
     return this.#clocks.map((_, host) => host);
   }
@@ -192,7 +195,7 @@ export class World {
     this.problems.push(`at ${this.kernel.nowMs.toFixed(3)} ms: ${text}`);
   }
 
-  /** A client on the machine `host`; it is connected when this resolves. */
+  /** Starts a client on the machine `host`, and resolves when it is connected. */
   async addClient(host: number, members = this.shape.members): Promise<SimClient> {
     const name = `c${++this.#clientsMade}`;
     const client = new SimClient(this, name, host, createStream(this.shape.seed, name));
@@ -201,11 +204,11 @@ export class World {
     return client;
   }
 
-  /** Gives the client its work. */
-  employ(client: SimClient): void {
+  /** Chooses a workload for the client, and starts it. */
+  startWorkload(client: SimClient): void {
     const name = this.#workloadOf(client);
     client.process.say(`works on ${name}`);
-    client.done = WORKLOADS[name](client, this.shape, () => this.#going);
+    client.done = WORKLOADS[name](client, this.shape, () => this.#isRunning);
   }
 
   #workloadOf({ process: { host }, stream }: SimClient): WorkloadName {
@@ -215,7 +218,7 @@ export class World {
     return stream.pick(this.#workloads);
   }
 
-  /** Another process on the machine of one that died. It works as soon as it is connected. */
+  /** Starts a new client on the machine of a dead one, and gives it a workload once it connects. */
   replaceClient(dead: SimClient): void {
     const at = this.clients.indexOf(dead);
     if (at >= 0) this.clients.splice(at, 1);
@@ -224,12 +227,12 @@ export class World {
 
   async #newClient(host: number): Promise<void> {
     const client = await this.addClient(host);
-    if (this.#going) this.employ(client);
+    if (this.#isRunning) this.startWorkload(client);
   }
 
   /** Stops new requests. Those in flight have deadlines, and must end within `limitMs`. */
   async stopClients(limitMs: number): Promise<void> {
-    this.#going = false;
+    this.#isRunning = false;
     const busy = new Set(this.clients);
     const ended = this.clients.map(async (client) => {
       await client.done;
@@ -245,7 +248,7 @@ export class World {
   heal(stream: Stream): void {
     this.healedMs = this.kernel.nowMs;
     this.network.heal();
-    // Such small buffers would evict every reader of the largest pages for good.
+    // With the tight limits, a client that reads the largest pages would be evicted every time.
     if (this.#channelLimits) this.#channelLimits.bufferBytes = SMALL_MEMORY.bufferBytes;
     this.strangers.end();
     for (const clock of this.#clocks) {
@@ -270,31 +273,31 @@ export class World {
   }
 
   /** The node that is losing its data, until it serves again in a new incarnation. */
-  get forgetting(): SimNode | undefined {
-    const replica = this.#forgetting?.node.node?.replica;
-    // Until then another fault may have started it again with the disk that it is to lose.
+  get nodeLosingData(): SimNode | undefined {
+    const replica = this.#dataLoss?.node.node?.replica;
+    // Before the disk is replaced, another fault may restart the node. That is not a recovery.
     if (
-      this.#forgetting?.hasLost === true &&
+      this.#dataLoss?.isDiskReplaced === true &&
       replica !== undefined &&
       this.members.hasRecovered(replica)
     ) {
       const incarnation = Buffer.from(replica.incarnation);
-      if (!incarnation.equals(this.#forgetting.incarnation ?? Buffer.alloc(0)))
-        this.#forgetting = undefined;
+      if (!incarnation.equals(this.#dataLoss.incarnation ?? Buffer.alloc(0)))
+        this.#dataLoss = undefined;
     }
-    return this.#forgetting?.node;
+    return this.#dataLoss?.node;
   }
 
-  /** The node is to lose its disk, and to come back with this one. */
-  forgets(node: SimNode, disk: SortedEntries): void {
+  /** Records that the node's disk will be replaced with `disk`. */
+  beginDataLoss(node: SimNode, disk: SortedEntries): void {
     this.forgot = true;
-    this.#forgetting = { node, incarnation: progressOn(disk)?.incarnation, hasLost: false };
+    this.#dataLoss = { node, incarnation: progressOn(disk)?.incarnation, isDiskReplaced: false };
   }
 
-  /** It has lost it by now. */
-  hasLost(node: SimNode): void {
+  /** Records that the node's disk has been replaced. */
+  onDiskReplaced(node: SimNode): void {
     this.#disksLost.set(node.id, (this.#disksLost.get(node.id) ?? 0) + 1);
-    if (this.#forgetting?.node === node) this.#forgetting.hasLost = true;
+    if (this.#dataLoss?.node === node) this.#dataLoss.isDiskReplaced = true;
   }
 
   /** Keeps making backups of the disks for as long as the run lasts. */
@@ -305,13 +308,13 @@ export class World {
       this.#backups.set(node, backups);
     }
     this.kernel.schedule(BACKUP_MS, undefined, () => {
-      if (this.#going) this.backUp();
+      if (this.#isRunning) this.backUp();
     });
   }
 
   /**
-   * A backup of the node's disk that {@link isKnownOlder}, with `isFormer` one of an earlier
-   * incarnation. Undefined: there is none.
+   * Picks a backup of the node's disk that all other nodes would recognize as outdated, if there is
+   * one. With `isFormer`, the backup must also be of an earlier incarnation.
    */
   olderBackupOf(node: SimNode, stream: Stream, isFormer = false): SortedEntries | undefined {
     const backups = (this.#backups.get(node) ?? []).filter(
@@ -322,7 +325,9 @@ export class World {
     return backup && this.#isRecognizable(node, backup) ? backup : undefined;
   }
 
-  /** Whether a copy with this disk counts as a replaced machine, which may take the member's place. */
+  /**
+   * Whether a copy with this disk counts as a replaced machine, which may take the member's place.
+   */
   looksLikeReplacement(disk: SortedEntries): boolean {
     const stored = metaOn(disk, SERVING_STATE_KEY);
     return (
@@ -333,7 +338,8 @@ export class World {
 
   /**
    * A backup from before the members agreed on an identity knows its cluster only by their
-   * incarnations. If all of these have ended since, it is rightly taken for that of another cluster.
+   * incarnations. If all of these have ended since, it is rightly taken for that of another
+   * cluster.
    */
   #isRecognizable(node: SimNode, disk: SortedEntries): boolean {
     const stored = metaOn(disk, CLUSTER_KEY);
@@ -347,9 +353,9 @@ export class World {
   }
 
   /**
-   * Whether every other node would recognize this disk as an old one. A node does so once it has
-   * heard from the disk's owner for two rounds of gossip since. A node that did not would count the
-   * owner's answers until it met one that does.
+   * Whether every other node would recognize this disk as outdated. A node can do so once it has
+   * heard from the disk's owner for two rounds of gossip after the backup. Any other node would
+   * count the owner's responses toward quorums, until a better informed node corrected it.
    */
   isKnownOlder(node: SimNode, disk: SortedEntries): boolean {
     const made = progressOn(disk);
@@ -377,9 +383,8 @@ export class World {
       // A damaged copy counts as what it was: it was sound when its write was acknowledged.
       const flipped = node.disk.isFlipped(storeKey) ? damage : undefined;
       const held = flipped ?? (record === undefined ? undefined : versionOf(record));
-      // It had it when the write was acknowledged, or the write would not have been; that disk is
-      // gone.
-      if (node === this.forgetting) {
+      // This node's disk is being replaced, so assume that the lost disk had the write.
+      if (node === this.nodeLosingData) {
         count++;
         continue;
       }
@@ -393,7 +398,7 @@ export class World {
     return this.#damage.has(nameOf(storeKey));
   }
 
-  /** A bit of the record was flipped. */
+  /** Records that a bit of the record was flipped. */
   onDamage(storeKey: Uint8Array, record: Uint8Array): void {
     this.#damage.set(nameOf(storeKey), versionOf(record));
   }
@@ -435,11 +440,12 @@ export class World {
   }
 
   /** Asks every node whether its scrub found trees that were wrong. */
-  async askScrubs(): Promise<void> {
+  async collectScrubErrors(): Promise<void> {
     if (this.#damage.size > 0) return;
     for (const { id, node } of this.nodes) {
       const differed = (await node?.replica.status())?.treesDiffered ?? 0;
-      if (differed > 0) this.#scrubbed.push(`${id}: the scrub had to repair ${differed} segments`);
+      if (differed > 0)
+        this.#scrubErrors.push(`${id}: the scrub had to repair ${differed} segments`);
     }
   }
 
@@ -448,11 +454,11 @@ export class World {
     return this.nodes.flatMap(({ id, node, disk }) => {
       const trees = node?.replica.trees;
       if (trees?.ready !== true || disk.flippedKeys().length > 0) return [];
-      const told = new Trees();
+      const fromDisk = new Trees();
       for (const [storeKey, record] of disk.entries(ALL_RECORDS)) {
-        told.replace(hashKey(userKeyOf(storeKey), this.shape.keyGroups), undefined, record);
+        fromDisk.replace(hashKey(userKeyOf(storeKey), this.shape.keyGroups), undefined, record);
       }
-      const same = Buffer.compare(told.digests(all), trees.digests(all)) === 0;
+      const same = Buffer.compare(fromDisk.digests(all), trees.digests(all)) === 0;
       return same ? [] : [`${id}: its trees are not those of its disk`];
     });
   }
@@ -470,7 +476,7 @@ export class World {
       everDamaged: new Set([...this.#damage.keys()].map(userKeyNamed)),
       damaged: this.damagedKeys(),
       behindHorizons: this.#horizons.behind,
-      wrongTrees: [...this.#wrongTrees(), ...this.#scrubbed],
+      wrongTrees: [...this.#wrongTrees(), ...this.#scrubErrors],
       nodeStamps: this.#nodeStamps,
       clocksSane: this.clocksSane,
       settledMs: this.settledMs,
@@ -531,14 +537,14 @@ export class World {
     });
   }
 
-  /** By key the highest version that some node has dropped or hides. */
+  /** For each key, the highest version that some node has dropped, or that a horizon hides. */
   #droppedByKey(): Map<string, string> {
     const dropped = new Map<string, string>();
     for (const [place, version] of this.#dropped) {
       const key = place.slice(place.indexOf('/') + 1);
       dropped.set(key, laterOf(dropped.get(key) ?? '', version));
     }
-    // What a horizon hides is not read any more, and is dropped soon.
+    // A tombstone or an expired value below the horizon is no longer read, and is dropped soon.
     for (const {
       key,
       version,
@@ -565,7 +571,7 @@ export class World {
     if (trace.textual) trace.say(nowMs, node, `disk drops ${place} ${version}`);
   }
 
-  /** Law `expiry`: only two clocks that have been ahead can replace a value before it expires. */
+  /** Law `expiry`: a value may be replaced early only by as much as two clocks have been off. */
   #checkNotLive({ node, key, tombstone, expiresAtMs }: StoredRecord): void {
     if (!tombstone || expiresAtMs === undefined) return;
     const errorsMs = this.nodes.map(({ host }) => this.clockOf(host).worstErrorMs);

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
-import { retold } from '../../sim/defects/wrap.js';
+import { withAlteredApplyResponses } from '../../sim/defects/wrap.js';
 
 const WISH = { nodes: 3, faultsMs: 10_000, workloads: ['locks', 'locks', 'linear'] } as const;
 
@@ -18,7 +18,7 @@ test('a replica that takes a lock for older than it is gives it a second holder'
   const defect: Defect = {
     name: 'locks look older than they are',
     peer: (peer) =>
-      retold(peer, (_call, answer) =>
+      withAlteredApplyResponses(peer, (_call, answer) =>
         answer.kind === 'applied' ? { ...answer, lockAgeMs: 2_000 } : answer,
       ),
   };

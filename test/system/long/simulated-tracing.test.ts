@@ -6,7 +6,7 @@ import type { Span } from '../../../src/wire/messages/reports.js';
 import { idleObserver } from '../../features/observability/idle-observer.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import type { SimProcess } from '../../sim/world/process.js';
-import { run, type RunWish } from '../../sim/run.js';
+import { run, type SimRunOptions } from '../../sim/run.js';
 
 /** Traces every operation: the SDK traces only some below one and the same span. */
 class EveryOperation extends TraceRecorder {
@@ -16,7 +16,7 @@ class EveryOperation extends TraceRecorder {
 }
 
 /** Runs a seed with every request traced, and expects the same of it as without. */
-async function spansOf(wish: RunWish): Promise<Span[]> {
+async function spansOf(options: SimRunOptions): Promise<Span[]> {
   const trace = new EveryOperation();
   const observers = new Map<SimProcess, Observer>();
   const of = (process: SimProcess): Observer => {
@@ -40,8 +40,8 @@ async function spansOf(wish: RunWish): Promise<Span[]> {
       };
     },
   };
-  const plain = await run({ ...wish, defect: { name: 'none' } });
-  const traced = await run({ ...wish, defect: tracing });
+  const plain = await run({ ...options, defect: { name: 'none' } });
+  const traced = await run({ ...options, defect: tracing });
   expect(traced.violations).toEqual([]);
   expect(traced.history).toEqual(plain.history);
   // Trace ids make frames longer, so the hashes of the two runs differ.
