@@ -2,7 +2,7 @@ import { createHash } from 'node:crypto';
 import { bytesCodec, connect, formatVersion, type Consistency, type Entry } from 'quorate';
 import { PATIENT } from '../support/patient.js';
 
-/** All that a scan finds, a line for each key: what a later release has to find too. */
+/** Scans all keys, and returns a line for each: its key, version, expiry time and value hash. */
 export async function contentsOf(endpoints: string): Promise<string[]> {
   await using kv = await connect({ endpoints, ...PATIENT, codec: bytesCodec });
   const lines: string[] = [];
@@ -10,7 +10,7 @@ export async function contentsOf(endpoints: string): Promise<string[]> {
   return lines;
 }
 
-/** The same, each key read by itself. */
+/** Like {@link contentsOf}, but reads each of `keys` with a get. */
 export async function readOneByOne(
   endpoints: string,
   keys: readonly Uint8Array[],

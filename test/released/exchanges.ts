@@ -10,7 +10,7 @@ export interface Exchange {
   readonly answered: Buffer;
 }
 
-/** Larger exchanges say nothing that smaller ones do not. */
+/** Larger exchanges are not recorded, because they cover no further fields. */
 const MOST_BYTES = 4_096;
 
 export type Message = Form & { readonly id?: number };

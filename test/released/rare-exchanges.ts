@@ -6,8 +6,8 @@ const ALL_PARTITIONS = Buffer.alloc(32, 0xff);
 const KEY = Buffer.from('key');
 
 /**
- * Calls to nodes with their answers, as forms of the proto file; what they ask is the message of a
- * body.
+ * Calls between nodes and their responses, with the proto file's field names. A `body` is written
+ * as `{ MessageName: fields }`, and is encoded later.
  */
 const CALLS: readonly (readonly [call: Form, answer: Form])[] = [
   [

@@ -11,7 +11,7 @@ import { createReleasedCluster } from './released-cluster.js';
 import { loadModule } from './releases.js';
 
 const YEARS_MS = 3_650 * 86_400_000;
-/** A horizon stays two minutes behind the clock, and is looked for once a minute. */
+/** A horizon stays two minutes behind the clock, and advances at most once a minute. */
 const HORIZONS_WITHIN_MS = 600_000;
 /** The families of entries of a data folder (src/replica/store/layout.ts). */
 const FAMILIES = { meta: 1, records: 2, promises: 3, hints: 4, segments: 5, fences: 6 };
@@ -25,8 +25,8 @@ export async function recordFolders(checkout: string, target: string): Promise<v
   await using cluster = await createReleasedCluster(checkout, 3);
   await cluster.launch();
   await fill(sdk, cluster);
-  await liveOn(sdk, cluster);
-  const contents = await endInTrouble(sdk, cluster);
+  await restartAndRewrite(sdk, cluster);
+  const contents = await stopWithUnfinishedWork(sdk, cluster);
   writeFileSync(join(target, 'contents.txt'), `${contents.join('\n')}\n`);
   const ids = cluster.nodes.map(({ id }) => id);
   await requireAllFamilies(ids.map((id) => join(cluster.folder, id)));
@@ -57,7 +57,7 @@ async function fill(sdk: typeof Sdk, cluster: ProcessCluster): Promise<void> {
 }
 
 /** Restarts each node, rebuilds one, waits until tombstones are dropped, and writes again. */
-async function liveOn(sdk: typeof Sdk, cluster: ProcessCluster): Promise<void> {
+async function restartAndRewrite(sdk: typeof Sdk, cluster: ProcessCluster): Promise<void> {
   await eventually(
     'fences move',
     () => cluster.nodes.some(({ log }) => log.includes('horizon.moved')),
@@ -94,7 +94,7 @@ async function liveOn(sdk: typeof Sdk, cluster: ProcessCluster): Promise<void> {
  * Leaves hints for one node, and the promise of an abandoned round on another. Resolves with what
  * reads found before that.
  */
-async function endInTrouble(sdk: typeof Sdk, cluster: ProcessCluster): Promise<string[]> {
+async function stopWithUnfinishedWork(sdk: typeof Sdk, cluster: ProcessCluster): Promise<string[]> {
   await cluster.node('n3').stop();
   await using kv = await sdk.connect(cluster.endpoints.join());
   for (let i = 0; i < 10; i++) await kv.put(`missed/${i}`, 'n3 was away');
@@ -116,7 +116,9 @@ async function endInTrouble(sdk: typeof Sdk, cluster: ProcessCluster): Promise<s
   return contents;
 }
 
-/** Looks at copies: opening a folder changes it. */
+/**
+ * Throws unless the folders have every family of entries. Opens copies, to leave them unchanged.
+ */
 async function requireAllFamilies(folders: readonly string[]): Promise<void> {
   const counts = new Map<number, number>();
   for (const original of folders) {

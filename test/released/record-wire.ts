@@ -12,7 +12,7 @@ import { kvctlOf } from './checkout.js';
 import { WireTap, type TappedStream } from './wire-tap.js';
 
 const run = promisify(execFile);
-/** A horizon stays two minutes behind the clock, and is looked for once a minute. */
+/** A horizon stays two minutes behind the clock, and advances at most once a minute. */
 const HORIZONS_WITHIN_MS = 400_000;
 
 /** Makes the release's nodes and clients send every kind of message, and returns the traffic. */

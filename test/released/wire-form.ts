@@ -1,12 +1,11 @@
 import protobuf from 'protobufjs';
 
 /**
- * A message as plain data: bytes in base64, enum values by name, and nothing of fields that are not
- * set.
+ * A message as plain data: bytes in base64, and enum values by name. Unset fields are left out.
  */
 export type Form = { readonly [field: string]: unknown };
 
-/** Which messages the body of a call and of its answer are, by the kind of the call. */
+/** For each kind of call, the message types of its body and of its response's body. */
 const BODIES: Readonly<Record<string, readonly [call: string, answer: string]>> = {
   CALL_PUT: ['More', 'More'],
   CALL_APPLY: ['More', 'More'],
@@ -39,13 +38,13 @@ export class ReleasedWire {
     return Buffer.from(type.encode(type.fromObject(form)).finish());
   }
 
-  /** A call with its body, without what differs from one sending to the next. */
+  /** Decodes a call's body, and drops the id and the timeout, which differ each time. */
   call(call: Form): Form {
     const { id: _, timeout_ms: __, ...rest } = call;
     return this.#withBody(rest, 0, String(call['kind']));
   }
 
-  /** The answer to a call of that kind. */
+  /** Decodes the body of a response to a call of this kind, and drops the id. */
   answer(answer: Form, kind: string): Form {
     const { id: _, ...rest } = answer;
     return this.#withBody(rest, 1, kind);

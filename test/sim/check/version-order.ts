@@ -1,8 +1,8 @@
 import type { Violation } from './evidence.js';
 
 /**
- * Each put and compare-and-set writes a multiple of this that nobody else writes. Additions are
- * positive and small. So no value comes twice, and each tells on which write it builds.
+ * Each put and compare-and-set writes a unique multiple of this. Additions are positive and small.
+ * So no value occurs twice, and each value shows which write it is based on.
  */
 export const BASE = 1_000_000;
 
@@ -62,7 +62,7 @@ function conflictOf(one: Sighting, other: Sighting): string | undefined {
   return isStale ? 'is not newer than the earlier' : undefined;
 }
 
-/** False also if nothing tells: a sum has no version to compare with that of another write. */
+/** Also false if the order is unknown, because the result of an addition has no version. */
 function isBefore(one: Pick<Sighting, 'value' | 'version'>, other: typeof one): boolean {
   if (baseOf(one.value) === baseOf(other.value)) return one.value < other.value;
   return one.version !== undefined && other.version !== undefined && one.version < other.version;

@@ -178,7 +178,7 @@ export class SimClient extends RecordedClient {
   /** Takes the one lock of the simulation if it can within `waitMs`. */
   async lock(ttlMs: number, waitMs: number): Promise<Lock | undefined> {
     try {
-      // Its prefix puts it among the keys that rounds write.
+      // The prefix `lin/` tells the checker that Paxos rounds write this key.
       const lock = await this.connected().namespace('lin/').lock('jobs', { ttlMs, waitMs });
       this.#world.locks.taken(this.name, lock);
       return lock;
@@ -188,12 +188,12 @@ export class SimClient extends RecordedClient {
     }
   }
 
-  /** The one counter of the simulation. Its prefix puts it among the keys that rounds write. */
+  /** The counter that all clients share. Paxos rounds write it, so it has the prefix `lin/`. */
   get counter(): Counter {
     return this.connected().namespace('lin/').counter('visits');
   }
 
-  /** Adds to the counter, with `atomic` if `isAtomic`. Asks about half of the unknown outcomes. */
+  /** Adds to the counter, with `atomic` if `isAtomic`. Queries half of the unknown outcomes. */
   async add(delta: number, isAtomic: boolean, timeoutMs: number): Promise<void> {
     const ended = this.#world.counters.begins(this.name, delta);
     try {

@@ -6,25 +6,27 @@ import type { Violation } from '../check/evidence.js';
 import { BASE, checkVersionOrder, type Sighting, type Versioned } from '../check/version-order.js';
 import type { Stream } from '../world/seed.js';
 
-/** Its prefix puts it among the keys that rounds write. */
+/** The prefix `lin/` tells the checker that Paxos rounds write this key. */
 const KEY = 'lin/one';
 
 type Learned = Omit<Sighting, 'callMs' | 'returnMs'>;
 
-/** Additions, reads, puts and compare-and-sets by version of one key, and what they learn. */
+/** The workload `one-key`: makes requests on one shared key, and records what each one saw. */
 export class OneKey {
   readonly sightings: Sighting[] = [];
   #writes = 0;
 
   constructor(private readonly nowMs: () => number) {}
 
-  /** A compare-and-set follows a read at once, so that it often meets what the read has seen. */
+  /**
+   * Makes a random request. A compare-and-set often follows a read at once, so that it can succeed.
+   */
   async step(kv: Kv<string>, stream: Stream): Promise<void> {
     const choice = stream.fraction();
     if (choice < 0.5) await this.#note(() => this.#add(kv, 1 + stream.below(9)));
     else if (choice < 0.6) await this.#note(() => this.#put(kv));
     else {
-      // A stale expectation loses, and so reads in the midst of a round.
+      // With an outdated version, the compare-and-set fails, and acts as a read in mid-round.
       let seen: Learned | undefined = this.sightings.findLast(
         ({ version }) => version !== undefined,
       );

@@ -7,14 +7,14 @@ import type { Stream } from '../world/seed.js';
 
 const LEVELS = ['ONE', 'QUORUM', 'QUORUM', 'ALL', 'LINEARIZABLE', 'LINEARIZABLE'] as const;
 
-/** Calls that are not awaited, each connection on a key of its own, and what they learn. */
+/** The workload `pipelines`: records each connection's overlapping calls on a key of its own. */
 export class Pipelines {
   succeeded = 0;
   readonly #ofConnection = new Map<Kv<string>, { key: string; calls: OwnCall[] }>();
 
-  /** Makes its call before it returns. */
+  /** Starts a random call synchronously, so calls are made in the order of invocation. */
   async call(kv: Kv<string>, stream: Stream, timeoutMs: number): Promise<void> {
-    // Its prefix puts it among the keys that rounds write.
+    // The prefix `lin/` tells the checker that Paxos rounds write this key.
     const own = this.#ofConnection.get(kv) ?? {
       key: `lin/own${this.#ofConnection.size}`,
       calls: [],

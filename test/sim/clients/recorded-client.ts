@@ -8,17 +8,17 @@ import type { FoundEntry } from './history.js';
 import { ClientWitness, type Draft, type Ended, type Recorder } from './recorder.js';
 import type { Stream } from '../world/seed.js';
 
-/** What an operation asks for beside its key. */
+/** The options of an operation. */
 export interface Ask {
   readonly level: Consistency;
   readonly zone?: string;
   readonly timeoutMs?: number;
   readonly signal?: AbortSignal;
-  /** Of a put. */
+  /** Only for a put. */
   readonly ttlMs?: number;
 }
 
-/** How a compare-and-set is asked for. */
+/** Variants of a compare-and-set. */
 export interface CasForm {
   /** Expects this version instead of the value. That is equivalent, because values are unique. */
   readonly changed?: string | undefined;
@@ -30,11 +30,11 @@ export interface Surroundings {
   readonly recorder: Recorder;
   /** A value that nobody has written before. */
   nextToken(): string;
-  /** Takes note of what no law speaks of. */
+  /** Reports a failure that no specific law covers. */
   problem(text: string): void;
   /**
-   * On how many replicas (of a zone) the version, or something newer, is durable; undefined: nobody
-   * can tell.
+   * How many replicas, in `zone` if given, have this version or a newer one on disk. Undefined if
+   * that is unknown.
    */
   holders(key: string, version: string, zone?: string): number | undefined;
   /** Once members have changed, a key may lack the replicas that a level or a zone asks for. */
@@ -49,10 +49,10 @@ export function tokenOf(value: string): string {
   return end < 0 ? value : value.slice(0, end);
 }
 
-/** A user of the SDK who writes down what it did and saw. */
+/** A client of the SDK that records each operation and its result in the history. */
 export abstract class RecordedClient {
   readonly name: string;
-  /** What this client does next. */
+  /** The randomness from which this client draws its operations. */
   readonly stream: Stream;
   protected readonly around: Surroundings;
   protected readonly witness = new ClientWitness();
@@ -109,7 +109,7 @@ export abstract class RecordedClient {
     return draft.ended?.version;
   }
 
-  /** Writes or deletes at LINEARIZABLE. Asks about half of the unknown outcomes. */
+  /** Writes or deletes at LINEARIZABLE. Queries half of the unknown outcomes. */
   async putLinear(key: string, isDelete: boolean, ask: Ask): Promise<void> {
     const draft = isDelete ? this.beginDelete(key, ask) : this.beginPut(key, ask);
     await this.perform(draft, () =>
@@ -123,7 +123,7 @@ export abstract class RecordedClient {
     );
   }
 
-  /** The value that the key holds afterwards, as far as it is known; undefined: nothing. */
+  /** Returns the key's value afterwards, as far as it is known, or undefined if it has none. */
   async cas(
     key: string,
     expected: string | undefined,
@@ -229,7 +229,7 @@ export abstract class RecordedClient {
     };
   }
 
-  /** Whatever is thrown that is no KvError is a defect of the SDK. */
+  /** Converts an error to a result. Any error but a KvError is a bug in the SDK. */
   protected failure(draft: Draft, error: unknown): Ended {
     if (!(error instanceof KvError)) {
       this.around.problem(`${this.name} was thrown ${String(error)}`);

@@ -84,7 +84,7 @@ export class WritePairs {
 
   async step(connection: Kv<string>, stream: Stream): Promise<void> {
     const index = this.#count++;
-    // Its prefix puts it among the keys that rounds write.
+    // The prefix `lin/` tells the checker that Paxos rounds write these keys.
     const namespace = `lin/pair${index}/`;
     const kv = connection.namespace(namespace);
     const apis = Object.entries(EARLIER_WRITES);

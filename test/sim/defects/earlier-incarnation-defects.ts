@@ -10,7 +10,7 @@ const NEVER_MS = 1_000_000_000;
 const SLOW_MS = 600;
 /** Long enough for a record to be damaged, found and repaired, but within the caller's timeout. */
 const LATE_MS = 900;
-/** For so long replicas do not compare what they hold. */
+/** Anti-entropy is refused until the node's monotonic clock reaches this. */
 const ALONE_MS = 6_000;
 
 const NO_UPKEEP: Shape['upkeep'] = {
@@ -71,7 +71,7 @@ export const EARLIER_INCARNATION_DEFECTS: readonly KnownDefect[] = [
       faultsAtOnce: 5,
       upkeep: { ...NO_UPKEEP, antiEntropyMs: 50, scrubMs: 2 },
     },
-    // Nothing but the write itself brings it to a second replica, and late.
+    // Only the delayed write itself brings the record to a second replica.
     peer: (peer, process) => {
       const second = missingTheThird(peer, process);
       return wrapPeer(peer, {
@@ -114,7 +114,7 @@ function countedTooLong(): Pick<KnownDefect, 'peer' | 'node' | 'replica'> {
       applies.set(replica, apply);
       replica.apply = (call, slot) => void process.post(SLOW_MS, () => apply(call, slot));
     },
-    // Not so for others.
+    // Calls from other nodes are not delayed.
     replica: (replica) =>
       wrapPeer(replica, { apply: (call, slot) => applies.get(replica)?.(call, slot) }),
   };

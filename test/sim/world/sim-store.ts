@@ -10,7 +10,7 @@ import {
 import type { Change, DiskUser, SimDisk } from './disk.js';
 import { textOf, type SortedEntries } from './sorted-entries.js';
 
-/** One opening of a disk. */
+/** The `Store` port on a simulated disk, from one `open` until its `close`. */
 export class SimStore implements Store {
   readonly #disk: SimDisk;
   readonly #user: DiskUser;

@@ -11,19 +11,19 @@ export class Trace {
     this.#lines = keepLines === 0 ? undefined : [];
   }
 
-  /** Whether {@link say} keeps anything; whoever composes long lines asks first. */
+  /** Whether {@link say} keeps its lines. Check this before building an expensive line. */
   get textual(): boolean {
     return this.#lines !== undefined;
   }
 
-  /** Takes a number into the hash. */
+  /** Adds a number to the hash. */
   mix(value: number): void {
     const word = Math.imul((value | 0) ^ this.#low, 0x85ebca6b);
     this.#low = (this.#high + ((word << 13) | (word >>> 19))) | 0;
     this.#high = Math.imul(this.#high ^ word ^ (word >>> 16), 0xc2b2ae35);
   }
 
-  /** Takes a moment into the hash: microseconds, so that fractions of a millisecond count. */
+  /** Adds a time to the hash, with microsecond precision. */
   mixMs(valueMs: number): void {
     const micros = Math.round(valueMs * 1_000);
     this.mix(micros);
