@@ -1,4 +1,8 @@
 // "Deletes and expiry" in guarantees.md, and wrong clocks of clients, for each kind of write.
+//
+// `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
+// (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
+// fault.
 
 import { describe, expect, test } from 'vitest';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -7,9 +11,9 @@ import { onNodes, valueOn } from '../stages/scenes.js';
 import { heal, NODES } from './faults.js';
 import { testAfterEachWrite } from './last-writes.js';
 import {
-  clientOf,
-  each,
-  endOf,
+  connectOnlyTo,
+  onEveryKey,
+  resultOf,
   scanKeys,
   expectEveryRead,
   expectEveryWrite,
@@ -22,40 +26,41 @@ import {
 const QUICK_GC = { upkeep: { horizonEveryMs: 500, horizonLagMs: 2_000 } };
 const HOUR_MS = 3_600_000;
 const WEEKS_MS = 3 * 7 * 24 * HOUR_MS;
-const BRIEF = { value: 'new', ttlMs: 2_000 };
+const SHORT_LIVED = { value: 'new', ttlMs: 2_000 };
 
 function countRecordsOn(sim: SimCluster, id: string): number {
   return KEYS.filter((key) => sim.machine(id).disk.holds(recordKey(Buffer.from(key)))).length;
 }
 
-describe.each(NODES)('%s is down', (id) => {
+describe.each(NODES)('when %s is down', (id) => {
   const others = NODES.filter((other) => other !== id);
 
   testAfterEachWrite(
-    'for weeks, and brings back nothing that any kind of write has deleted meanwhile',
+    'for weeks, it brings back nothing that any kind of write has deleted meanwhile',
     async (scene) => {
       const { sim, kv } = scene;
       await scene.interrupt(() => sim.machine(id).crash(true));
-      await scene.untilOverdue();
+      await scene.untilWriteDeadline();
       await Promise.all(startEveryWrite(kv, { value: undefined }));
       await sim.sleep(2_000);
       for (const host of sim.world.hosts()) sim.world.clockOf(host).skip(WEEKS_MS);
       await sim.sleep(10_000);
-      expect(others.map((other) => countRecordsOn(sim, other))).toEqual([4, 4]);
+      // The others must keep every tombstone until the node has returned.
+      expect(others.map((other) => countRecordsOn(sim, other))).toEqual([KEYS.length, KEYS.length]);
       sim.machine(id).start();
       await sim.until(() => NODES.every((node) => countRecordsOn(sim, node) === 0));
-      await expectEveryRead(kv, each(undefined));
+      await expectEveryRead(kv, onEveryKey(undefined));
     },
     QUICK_GC,
   );
 
   testAfterEachWrite(
-    'since a delete, and its values do not reappear',
+    'from the middle of a delete, its values do not reappear',
     async (scene) => {
       const { sim, kv } = scene;
       await scene.interrupt(() => sim.machine(id).crash(true), { value: undefined });
-      await scene.untilOverdue();
-      const values = await scene.expectKept();
+      await scene.untilWriteDeadline();
+      const values = await scene.expectWritesKept();
       for (const host of sim.world.hosts()) sim.world.clockOf(host).skip(WEEKS_MS);
       await sim.sleep(3_000);
       sim.machine(id).start();
@@ -67,16 +72,16 @@ describe.each(NODES)('%s is down', (id) => {
   );
 
   testAfterEachWrite(
-    'and expired values are freed without it, and restore no older ones',
+    'expired values are freed without it, and no older values return',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(true), BRIEF);
+      await scene.interrupt(() => sim.machine(id).crash(true), SHORT_LIVED);
       await sim.sleep(15_000);
       const stored = others.flatMap((other) => KEYS.map((key) => valueOn(sim, other, key)));
       expect(stored).not.toContain('new');
       const values = await kv.getMany(KEYS, { consistency: 'LINEARIZABLE' });
       expect(values).not.toContain('new');
-      if (scene.last.isAcknowledged) expect(values).toEqual(each(undefined));
+      if (scene.last.isAcknowledged) expect(values).toEqual(onEveryKey(undefined));
       heal(sim);
       await sim.sleep(10_000);
       await expectEveryRead(kv, values);
@@ -85,12 +90,12 @@ describe.each(NODES)('%s is down', (id) => {
   );
 });
 
-describe.each(NODES)('the clock of %s jumps past the expiry of values', (id) => {
+describe.each(NODES)('when the clock of %s jumps past the expiry of values', (id) => {
   testAfterEachWrite(
-    'and no request through it removes them',
+    'no request through it removes them',
     async (scene) => {
       const { sim } = scene;
-      const { kv } = await clientOf(sim, id);
+      const { kv } = await connectOnlyTo(sim, id);
       const { clock } = sim.machine(id);
       await scene.interrupt(() => clock.setSkew(HOUR_MS), { value: 'new', ttlMs: 60_000 });
       const requests = [
@@ -101,12 +106,12 @@ describe.each(NODES)('the clock of %s jumps past the expiry of values', (id) => 
       ];
       const strong = kv.getMany(KEYS, { consistency: 'LINEARIZABLE' }).catch(() => []);
       const snapshot = kv.snapshot(KEYS).catch(() => []);
-      await Promise.all(requests.map(endOf));
+      await Promise.all(requests.map(resultOf));
       expect([...(await strong), ...(await snapshot)]).not.toContain(undefined);
       await sim.sleep(5_000);
       clock.setSkew(0);
       await sim.sleep(3_000);
-      await scene.expectKept();
+      await scene.expectWritesKept();
     },
     QUICK_GC,
   );
@@ -114,9 +119,11 @@ describe.each(NODES)('the clock of %s jumps past the expiry of values', (id) => 
 
 testAfterEachWrite('an expired value is absent for every read and check', async (scene) => {
   const { sim, kv } = scene;
-  await scene.interrupt(() => {}, BRIEF);
+  await scene.interrupt(() => {}, SHORT_LIVED);
   await sim.sleep(1_000);
-  const values = (await scene.expectKept()).map((value) => (value === 'old' ? value : undefined));
+  const values = (await scene.expectWritesKept()).map((value) =>
+    value === 'old' ? value : undefined,
+  );
   await sim.sleep(1_000);
   await expectEveryRead(kv, values);
   expect(await kv.count('')).toBe(values.filter(Boolean).length);
@@ -129,19 +136,21 @@ testAfterEachWrite('an expired value is absent for every read and check', async 
 });
 
 describe.each(Object.entries(WRITES))('a write of the kind %s', (_, write) => {
+  // Each jump exceeds the 500 ms by which a node lets clocks differ, so the SDK must correct it.
   test.each([-HOUR_MS, -1_100, 3_000, HOUR_MS])(
     'keeps its order and its TTL if the clock of its client jumps by %i ms',
     (skewMs) =>
       onNodes('abc', async (sim) => {
         keepDistantKeyUnstaged();
         const kv = await sim.connect();
+        // The client's host is numbered after those of the nodes.
         sim.world.clockOf(sim.world.shape.nodes).setSkew(skewMs);
         const startMs = sim.wallMs;
         await write(kv, KEYS, { value: 'new', ttlMs: 10_000 });
         const { version, expiresAtMs = 0 } = (await kv.getEntry('a')) ?? {};
         expect(Math.abs((version?.wallMs ?? 0) - startMs)).toBeLessThan(500);
         expect(Math.abs(expiresAtMs - startMs - 10_000)).toBeLessThan(500);
-        await expectEveryWrite((await clientOf(sim, 'n2')).kv);
+        await expectEveryWrite((await connectOnlyTo(sim, 'n2')).kv);
       }),
   );
 });

@@ -1,4 +1,9 @@
 // What keeps working during each failure of "Durability and fault tolerance" in guarantees.md.
+//
+// `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
+// (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
+// fault. n1 coordinates that write, and n2 often misses it, so the failures of n1 and n3 are the
+// hard cases.
 
 import { describe, expect } from 'vitest';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -7,38 +12,45 @@ import { textOf, type SortedEntries } from '../../sim/world/sorted-entries.js';
 import { damageRecords, fillDisks, heal, OUTAGES } from './faults.js';
 import { testAfterEachWrite, type Scene } from './last-writes.js';
 import {
-  clientOf,
-  each,
-  endOf,
+  connectOnlyTo,
+  onEveryKey,
+  resultOf,
   expectEveryRead,
   KEYS,
   scanKeys,
   startEveryWrite,
-  time,
+  measureMs,
 } from './requests.js';
 
+/** How soon the keys of an interrupted transaction must be usable again. */
 const UNLOCKED_WITHIN_MS = 1_000;
 
-describe.each(['n1', 'n3'])('%s', (id) => {
+describe.each(['n1', 'n3'])('when %s', (id) => {
   describe.each(Object.entries(OUTAGES))('is %s', (_, fail) => {
-    testAfterEachWrite('every read is fresh within a second, and it catches up', async (scene) => {
-      const { sim } = scene;
-      await scene.interrupt(() => fail(sim, id));
-      expect(await time(sim, scene.expectKept())).toBeLessThan(UNLOCKED_WITHIN_MS);
-      heal(sim);
-      const values = await scene.untilEqual();
-      expect(await scene.expectKept()).toEqual(values);
-    });
+    testAfterEachWrite(
+      'every read is up to date within a second, and the node later catches up',
+      async (scene) => {
+        const { sim } = scene;
+        await scene.interrupt(() => fail(sim, id));
+        expect(await measureMs(sim, scene.expectWritesKept())).toBeLessThan(UNLOCKED_WITHIN_MS);
+        heal(sim);
+        const values = await scene.untilReplicasEqual();
+        expect(await scene.expectWritesKept()).toEqual(values);
+      },
+    );
 
-    testAfterEachWrite('every write succeeds within a second, and outlasts it', async (scene) => {
-      const { sim, kv } = scene;
-      await scene.interrupt(() => fail(sim, id));
-      const writing = Promise.all(startEveryWrite(kv, { value: 'next' }));
-      expect(await time(sim, writing)).toBeLessThan(UNLOCKED_WITHIN_MS);
-      await scene.expectWritable(kv);
-      heal(sim);
-      expect(await scene.untilEqual()).toEqual(each('later'));
-    });
+    testAfterEachWrite(
+      'every write succeeds within a second, and survives the return of the node',
+      async (scene) => {
+        const { sim, kv } = scene;
+        await scene.interrupt(() => fail(sim, id));
+        const writing = Promise.all(startEveryWrite(kv, { value: 'next' }));
+        expect(await measureMs(sim, writing)).toBeLessThan(UNLOCKED_WITHIN_MS);
+        await scene.expectWritable(kv);
+        heal(sim);
+        expect(await scene.untilReplicasEqual()).toEqual(onEveryKey('later'));
+      },
+    );
   });
 
   describe.each<[string, (machine: SimNode, earlier: SortedEntries) => void]>([
@@ -66,72 +78,73 @@ describe.each(['n1', 'n3'])('%s', (id) => {
       await sim.until(() => sim.serves(id));
       // With the other holder gone, only the rebuilt node can have the write.
       sim.machine(id === 'n1' ? 'n3' : 'n1').crash(true);
-      await scene.expectKept();
+      await scene.expectWritesKept();
     });
 
     testAfterEachWrite('the others serve every request during its rebuild', async (scene) => {
       await restart(scene);
       scene.sim.machine(id).disk.hangs = 'writes';
-      await scene.expectKept();
+      await scene.expectWritesKept();
       await scene.expectWritable();
       expect(scene.sim.serves(id)).toBe(false);
       heal(scene.sim);
-      expect(await scene.untilEqual()).toEqual(each('later'));
+      expect(await scene.untilReplicasEqual()).toEqual(onEveryKey('later'));
     });
   });
 
   describe('has corrupt records', () => {
-    testAfterEachWrite('no read takes them for values or absences', async (scene) => {
+    testAfterEachWrite('no read mistakes them for values or absences', async (scene) => {
       const { sim } = scene;
-      const { kv } = await clientOf(sim, id);
+      const { kv } = await connectOnlyTo(sim, id);
       await scene.interrupt(() => damageRecords(sim, id));
-      const weak = kv.with({ consistency: 'ONE' });
-      for (const value of [...(await weak.getMany(KEYS)), ...(await scanKeys(weak))])
+      const atOne = kv.with({ consistency: 'ONE' });
+      for (const value of [...(await atOne.getMany(KEYS)), ...(await scanKeys(atOne))])
         expect(['old', 'new']).toContain(value);
-      await scene.expectKept(kv);
+      await scene.expectWritesKept(kv);
       await sim.until(() => !sim.world.isAbstaining());
       sim.machine(id === 'n1' ? 'n3' : 'n1').crash(true);
-      await scene.expectKept(kv);
+      await scene.expectWritesKept(kv);
     });
 
     testAfterEachWrite('it coordinates every write, and is repaired', async (scene) => {
       const { sim } = scene;
-      const { kv } = await clientOf(sim, id);
+      const { kv } = await connectOnlyTo(sim, id);
       await scene.interrupt(() => damageRecords(sim, id));
       await scene.expectWritable(kv);
       await sim.until(() => !sim.world.isAbstaining());
-      expect(await scene.untilEqual()).toEqual(each('later'));
+      expect(await scene.untilReplicasEqual()).toEqual(onEveryKey('later'));
     });
   });
 
   testAfterEachWrite(
-    'has lost records without a trace, and the scrub and anti-entropy restore them',
+    'has lost records without a trace, the scrub and anti-entropy restore them',
     async (scene) => {
       const { sim } = scene;
       await scene.interrupt(() => {});
-      await scene.untilOverdue();
-      const values = await scene.untilEqual();
+      await scene.untilWriteDeadline();
+      const values = await scene.untilReplicasEqual();
       const { disk } = sim.machine(id);
       const contents = disk.backup();
       for (const key of KEYS) contents.delete(textOf(recordKey(Buffer.from(key))));
       disk.restore(contents);
-      expect(await scene.untilEqual()).toEqual(values);
+      expect(await scene.untilReplicasEqual()).toEqual(values);
     },
     { upkeep: { scrubMs: 20 }, onlyAcknowledged: true },
   );
 
+  // Nodes tolerate 500 ms. One error is just beyond that, and the other is an hour.
   describe.each([700, -3_600_000])('has a clock error of %i ms', (skewMs) => {
     testAfterEachWrite('it coordinates no write until its clock is corrected', async (scene) => {
       const { sim } = scene;
-      const { kv } = await clientOf(sim, id);
+      const { kv } = await connectOnlyTo(sim, id);
       const { clock } = sim.machine(id);
       await scene.interrupt(() => clock.setSkew(skewMs));
-      await scene.expectKept();
+      await scene.expectWritesKept();
       await scene.expectWritable();
       await sim.sleep(1_000);
-      const refused = startEveryWrite(kv, { value: 'refused' }).map(endOf);
-      expect(await Promise.all(refused)).toEqual(each('QUARANTINED'));
-      expect(await kv.getMany(KEYS)).toEqual(each('later'));
+      const refused = startEveryWrite(kv, { value: 'refused' }).map(resultOf);
+      expect(await Promise.all(refused)).toEqual(onEveryKey('QUARANTINED'));
+      expect(await kv.getMany(KEYS)).toEqual(onEveryKey('later'));
       clock.setSkew(0);
       await sim.sleep(3_000);
       await scene.expectWritable(kv);
@@ -139,7 +152,7 @@ describe.each(['n1', 'n3'])('%s', (id) => {
   });
 });
 
-describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('%s lose power', (ids) => {
+describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('when %s lose power', (ids) => {
   testAfterEachWrite('nothing acknowledged is lost, and no operator is needed', async (scene) => {
     const { sim } = scene;
     await scene.interrupt(() => {
@@ -147,55 +160,59 @@ describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('%s lose power', (ids) => {
     });
     await sim.sleep(1_000);
     heal(sim);
-    const values = await scene.untilEqual();
-    expect(await scene.expectKept()).toEqual(values);
+    const values = await scene.untilReplicasEqual();
+    expect(await scene.expectWritesKept()).toEqual(values);
     await scene.expectWritable();
   });
 });
 
 describe.each([
-  ['is left', true],
-  ['is used up', false],
-])('the reserve %s', (_, hasReserve) => {
+  ['some space is reserved for repairs', true],
+  ['even the reserved space is used up', false],
+])('when %s', (_, hasReserve) => {
   describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('on the full disks of %s', (ids) => {
     testAfterEachWrite(
       'every read works, and every put fails at once',
       async (scene) => {
         const { sim, kv } = scene;
         await scene.interrupt(() => fillDisks(sim, ids, hasReserve));
-        await scene.expectKept();
+        await scene.expectWritesKept();
         await sim.sleep(2_000);
-        await scene.untilOverdue();
-        const values = await scene.expectKept();
-        const refusing = Promise.all(startEveryWrite(kv, { value: 'refused' }).map(endOf));
-        expect(await time(sim, refusing)).toBeLessThan(20);
-        expect(await refusing).toEqual(each('DISK_FULL'));
+        await scene.untilWriteDeadline();
+        const values = await scene.expectWritesKept();
+        const refusing = Promise.all(startEveryWrite(kv, { value: 'refused' }).map(resultOf));
+        const atOnceMs = 20;
+        expect(await measureMs(sim, refusing)).toBeLessThan(atOnceMs);
+        expect(await refusing).toEqual(onEveryKey('DISK_FULL'));
         await expectEveryRead(kv, values);
       },
       // Without the reserve, a read cannot repair a majority that lacks an unfinished write.
       { onlyAcknowledged: !hasReserve },
     );
 
-    testAfterEachWrite('every delete works, and then puts do again', async (scene) => {
-      const { sim, kv } = scene;
-      const free = await scene.interrupt(() => fillDisks(sim, ids, hasReserve));
-      await Promise.all(startEveryWrite(kv, { value: undefined }));
-      await scene.untilOverdue();
-      await Promise.all(startEveryWrite(kv, { value: undefined }, 1));
-      await expectEveryRead(kv, each(undefined));
-      free();
-      await sim.sleep(2_000);
-      await scene.expectWritable(kv);
-    });
+    testAfterEachWrite(
+      'every delete works, and puts work again once there is space',
+      async (scene) => {
+        const { sim, kv } = scene;
+        const free = await scene.interrupt(() => fillDisks(sim, ids, hasReserve));
+        await Promise.all(startEveryWrite(kv, { value: undefined }));
+        await scene.untilWriteDeadline();
+        await Promise.all(startEveryWrite(kv, { value: undefined }, 1));
+        await expectEveryRead(kv, onEveryKey(undefined));
+        free();
+        await sim.sleep(2_000);
+        await scene.expectWritable(kv);
+      },
+    );
   });
 
   describe.each(['n1', 'n3'])('on the full disk of %s alone', (id) => {
-    testAfterEachWrite('every request works, and it catches up later', async (scene) => {
+    testAfterEachWrite('every request works, and the node catches up later', async (scene) => {
       const free = await scene.interrupt(() => fillDisks(scene.sim, id, hasReserve));
-      await scene.expectKept();
+      await scene.expectWritesKept();
       await scene.expectWritable();
       free();
-      expect(await scene.untilEqual()).toEqual(each('later'));
+      expect(await scene.untilReplicasEqual()).toEqual(onEveryKey('later'));
     });
   });
 });

@@ -1,3 +1,5 @@
+// The faults that the tests of the guarantees inject into a simulated cluster.
+
 import { onTestFinished, vi } from 'vitest';
 import type { StoreSpace } from '../../../src/io/ports/store.js';
 import { ReopeningStore } from '../../../src/replica/store/reopening-store.js';
@@ -29,11 +31,15 @@ export function heal({ world }: SimCluster): void {
   world.heal(world.network.stream);
 }
 
-/** Leaves the running nodes only their reserve, or not even that. Returns what frees their disks. */
+/**
+ * Fills the disks of the nodes in `ids`, which are separated by spaces. Deletes still work, and
+ * with `hasReserve`, so do repairs. Returns a function that frees the disks.
+ */
 export function fillDisks(sim: SimCluster, ids: string, hasReserve: boolean): () => void {
   const spy = vi.spyOn(ReopeningStore.prototype, 'space', 'get');
   onTestFinished(() => spy.mockRestore());
-  // A store does not know its node, but is asked whenever its replica is.
+  // A store does not know its node. Reading a replica's `space` calls the getter of its store, so
+  // the spy records which stores belong to these nodes.
   for (const id of ids.split(' ')) void sim.node(id).replica.space;
   const stores = new Set<unknown>(spy.mock.contexts);
   const space: StoreSpace = {

@@ -1,4 +1,9 @@
-// Plays a scene once for each kind of write, and for each step at which a fault can interrupt it.
+// Runs a test of a guarantee once for each state in which a fault can find the last write.
+//
+// 1. `testAfterEachWrite` starts three nodes, and stores `old` under each of `KEYS`.
+// 2. The test calls `scene.interrupt(fault)`. That writes `new` to all keys through n1, holds the
+//    write at the step that an entry of `LAST_WRITES` describes, and then injects the fault.
+// 3. The test checks its guarantee, mostly with the other methods of `Scene`.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -12,8 +17,8 @@ import { around, Gate, refusals } from '../transactions/interference.js';
 import { openRecordsOf } from '../transactions/transfers.js';
 import { NODES } from './faults.js';
 import {
-  clientOf,
-  each,
+  connectOnlyTo,
+  onEveryKey,
   expectEveryWrite,
   keepDistantKeyUnstaged,
   KEYS,
@@ -27,13 +32,14 @@ import {
 interface LastWrite {
   readonly kind: keyof typeof WRITES;
   readonly isAcknowledged: boolean;
-  /** Starts the write, and brings it to its step. Returns what lets the cluster go on. */
+  /** Starts the write, and holds it at its step. Returns a function that removes the hold. */
   hold(sim: ChangingCluster, start: () => Promise<unknown>): Promise<() => void>;
 }
 
 /** Long enough for a write to get as far as it can, and too short for any timeout. */
 const STEP_MS = 15;
 
+/** A write that n1 and n3 have completed, and that n2 has refused. */
 function missedByN2(kind: LastWrite['kind']): LastWrite {
   return {
     kind,
@@ -43,18 +49,20 @@ function missedByN2(kind: LastWrite['kind']): LastWrite {
       for (const key of [...KEYS, 'decision']) all.add(`n2 ${key}`);
       await start();
       await sim.until(() => stagedOn(sim) === '');
-      expect(KEYS.map((key) => valueOn(sim, 'n2', key))).toEqual(each('old'));
+      expect(KEYS.map((key) => valueOn(sim, 'n2', key))).toEqual(onEveryKey('old'));
       return () => all.clear();
     },
   };
 }
 
+/** An acknowledged transaction whose release has reached no replica. */
 const ONLY_STAGED: LastWrite = {
   kind: 'stage',
   isAcknowledged: true,
   async hold(sim, start) {
     const resume = pauseRecovery();
-    // A late vote starts a round on the decision, which must leave no record.
+    // A late vote would start a round on the decision. Hold back its accepts too, so that no
+    // replica stores the decision.
     const lost = [holdBack(sim, 'accept'), holdBack(sim, 'release')];
     await start();
     await sim.sleep(STEP_MS);
@@ -66,8 +74,11 @@ const ONLY_STAGED: LastWrite = {
   },
 };
 
-/** Delays the messages on two ways, each given as `FROM TO`, which leaves the write on `holders`. */
-function underWay(kind: LastWrite['kind'], ways: readonly string[], holders: string): LastWrite {
+/**
+ * An unfinished write. It cuts the network in the directions `ways`, each given as `FROM TO`, and
+ * expects that only the nodes `holders` then have the write.
+ */
+function unfinished(kind: LastWrite['kind'], ways: readonly string[], holders: string): LastWrite {
   return {
     kind,
     isAcknowledged: false,
@@ -86,6 +97,7 @@ function underWay(kind: LastWrite['kind'], ways: readonly string[], holders: str
   };
 }
 
+/** A commit through intents that waits where `stopAt` makes it pass the gate. */
 function intentsUntil(stopAt: (gate: Gate) => void): LastWrite {
   return {
     kind: 'intents',
@@ -102,15 +114,15 @@ function intentsUntil(stopAt: (gate: Gate) => void): LastWrite {
   };
 }
 
-/** n1 coordinates each of them. */
+/** n1 coordinates each of these writes. */
 const LAST_WRITES = {
   'a plain write that n2 has missed': missedByN2('plain'),
   'a LINEARIZABLE write that n2 has missed': missedByN2('LINEARIZABLE'),
   'a commit through intents that n2 has missed': missedByN2('intents'),
   'a staged commit that n2 has missed': missedByN2('stage'),
   'a commit that exists only as stages': ONLY_STAGED,
-  'an undecided stage on n1 and n3': underWay('stage', ['n1 n2', 'n3 n1'], 'n1 n3'),
-  'an undecided stage on n1': underWay('stage', ['n1 n2', 'n1 n3'], 'n1'),
+  'an undecided stage on n1 and n3': unfinished('stage', ['n1 n2', 'n3 n1'], 'n1 n3'),
+  'an undecided stage on n1': unfinished('stage', ['n1 n2', 'n1 n3'], 'n1'),
   'undecided intents': intentsUntil((gate) =>
     around(DecisionRounds, 'decide', (decide, given) => gate.pass().then(() => decide(...given))),
   ),
@@ -126,12 +138,12 @@ const LAST_WRITES = {
       await resolve(keys.slice(1), attempt, outcome, scope, placed?.slice(1), decision);
     });
   }),
-  'a LINEARIZABLE write that only n3 has accepted': underWay(
+  'a LINEARIZABLE write that only n3 has accepted': unfinished(
     'LINEARIZABLE',
     ['n1 n2', 'n3 n1'],
     'n3',
   ),
-  'a LINEARIZABLE write that only n1 has promised': underWay(
+  'a LINEARIZABLE write that only n1 has promised': unfinished(
     'LINEARIZABLE',
     ['n1 n2', 'n1 n3'],
     '',
@@ -157,7 +169,7 @@ export class Scene {
   async interrupt<T>(fault: () => T, change: Change = { value: 'new' }): Promise<T> {
     const { sim, last } = this;
     this.#value = change.value;
-    const { kv, process } = await clientOf(sim, 'n1', 'writer');
+    const { kv, process } = await connectOnlyTo(sim, 'n1', 'writer');
     const goOn = await last.hold(sim, () => WRITES[last.kind](kv, KEYS, change));
     process.pause();
     this.#deadlineMs = last.isAcknowledged ? 0 : sim.world.kernel.nowMs + LONGEST_REQUEST_MS;
@@ -165,41 +177,47 @@ export class Scene {
     return fault();
   }
 
-  /** Until then, a write that was not acknowledged may still take effect after any other. */
-  async untilOverdue(): Promise<void> {
+  /**
+   * Waits out the last write's deadline. Until then, it may still take effect after later writes.
+   */
+  async untilWriteDeadline(): Promise<void> {
     await this.sim.sleep(Math.max(0, this.#deadlineMs - this.sim.world.kernel.nowMs));
   }
 
-  /** Each kind of write meets what the last one has left. Then all keys end as `later`. */
+  /**
+   * Expects that every kind of write works on what the last write has left. All keys end as
+   * `later`.
+   */
   async expectWritable(kv = this.kv): Promise<void> {
     await Promise.all(startEveryWrite(kv, { value: 'next' }));
-    await this.untilOverdue();
+    await this.untilWriteDeadline();
     await expectEveryWrite(kv);
   }
 
-  /** What a read may return that is promised to be fresh. */
-  get freshValues(): Value[] {
+  /** The values that a read of a majority may return. */
+  get allowedValues(): Value[] {
     return this.last.isAcknowledged ? [this.#value] : ['old', this.#value];
   }
 
   /**
-   * Makes every kind of read. An acknowledged write must be there, no key may go back, and a
-   * transaction must be whole in the end.
+   * Makes every kind of read, and returns the last values. An acknowledged write must be visible,
+   * no key may return to its old value, and a transaction must in the end be visible fully or not
+   * at all.
    */
-  async expectKept(kv = this.kv): Promise<Value[]> {
-    let seen: Value[] = each('old');
+  async expectWritesKept(kv = this.kv): Promise<Value[]> {
+    let seen: Value[] = onEveryKey('old');
     for (const [name, read] of Object.entries(READS)) {
       const values = await read(kv);
       for (const [at, value] of values.entries())
-        expect(seen[at] === 'old' ? this.freshValues : [seen[at]], name).toContain(value);
+        expect(seen[at] === 'old' ? this.allowedValues : [seen[at]], name).toContain(value);
       seen = values;
     }
-    if (this.isTransaction) expect(seen).toEqual(each(seen[0]));
+    if (this.isTransaction) expect(seen).toEqual(onEveryKey(seen[0]));
     return seen;
   }
 
   /** Waits, without reading, until all members have the same values and no transaction is open. */
-  async untilEqual(): Promise<Value[]> {
+  async untilReplicasEqual(): Promise<Value[]> {
     const { sim } = this;
     const valuesOn = (id: string): Value[] => KEYS.map((key) => valueOn(sim, id, key));
     const ids = sim.list.members.map(({ id }) => id);

@@ -1,4 +1,8 @@
 // What each consistency level promises, on keys that other kinds of writes have just used.
+//
+// `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
+// (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
+// fault. The nodes n1, n2 and n3 are in the zones a, b and c.
 
 import { describe, expect, test } from 'vitest';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
@@ -7,60 +11,69 @@ import { openRecordsOf } from '../transactions/transfers.js';
 import { cutOff, heal, NODES } from './faults.js';
 import { testAfterEachWrite } from './last-writes.js';
 import {
-  clientOf,
-  each,
-  endOf,
+  connectOnlyTo,
+  onEveryKey,
+  resultOf,
   KEYS,
   READS,
   scanKeys,
   startEveryWrite,
-  time,
+  measureMs,
   WRITES,
   keepDistantKeyUnstaged,
 } from './requests.js';
+
+/** Less than the 500 ms at which a node is quarantined. */
+const TOLERATED_SKEW_MS = 400;
 
 function holdersOf(sim: SimCluster, key: string, value: string): string[] {
   return NODES.filter((id) => valueOn(sim, id, key) === value);
 }
 
-/** Such a replica stores a write long after the others, so that no count includes it by luck. */
+/**
+ * Slows these disks down, so that they have a write only if its coordinator has waited for them.
+ */
 function slowDown(sim: SimCluster, ...ids: string[]): void {
   for (const id of ids) sim.machine(id).disk.slowness = 100;
 }
 
 describe.each(['n1', 'n2'])('through %s', (via) => {
   describe.each([
-    ['ONE', 1, ['n1', 'n2', 'n3']],
-    ['TWO', 2, ['n2', 'n3']],
-    ['THREE', 3, ['n3']],
-    ['ALL', 3, ['n3']],
-  ] as const)('a write at %s', (consistency, count, slow) => {
-    testAfterEachWrite('is on that many disks, and then reaches all', async (scene) => {
-      const { sim } = scene;
-      const { kv } = await clientOf(sim, via);
-      await scene.interrupt(() => slowDown(sim, ...slow));
-      const holders = await Promise.all(
-        KEYS.map(async (key) => {
-          await kv.put(key, 'next', { consistency });
-          return holdersOf(sim, key, 'next').length;
-        }),
-      );
-      expect(Math.min(...holders)).toBeGreaterThanOrEqual(count);
-      heal(sim);
-      for (const value of await scene.untilEqual()) expect(['next', 'new']).toContain(value);
-    });
+    { consistency: 'ONE', count: 1, slow: ['n1', 'n2', 'n3'] },
+    { consistency: 'TWO', count: 2, slow: ['n2', 'n3'] },
+    { consistency: 'THREE', count: 3, slow: ['n3'] },
+    { consistency: 'ALL', count: 3, slow: ['n3'] },
+  ] as const)('a write at $consistency, which needs $count,', ({ consistency, count, slow }) => {
+    testAfterEachWrite(
+      'is on that many disks when it returns, and later reaches all',
+      async (scene) => {
+        const { sim } = scene;
+        const { kv } = await connectOnlyTo(sim, via);
+        await scene.interrupt(() => slowDown(sim, ...slow));
+        const holders = await Promise.all(
+          KEYS.map(async (key) => {
+            await kv.put(key, 'next', { consistency });
+            return holdersOf(sim, key, 'next').length;
+          }),
+        );
+        expect(Math.min(...holders)).toBeGreaterThanOrEqual(count);
+        heal(sim);
+        for (const value of await scene.untilReplicasEqual())
+          expect(['next', 'new']).toContain(value);
+      },
+    );
   });
 
   describe.each(['LOCAL_ONE', 'LOCAL_QUORUM'] as const)('a write at %s', (consistency) => {
     testAfterEachWrite('is on the replica of its zone', async (scene) => {
       const { sim } = scene;
-      const { kv } = await clientOf(sim, via);
+      const { kv } = await connectOnlyTo(sim, via);
       await scene.interrupt(() => slowDown(sim, 'n3'));
       const stored = KEYS.map(async (key) => {
         await kv.put(key, 'next', { consistency, zone: 'c' });
         return valueOn(sim, 'n3', key);
       });
-      expect(await Promise.all(stored)).toEqual(each('next'));
+      expect(await Promise.all(stored)).toEqual(onEveryKey('next'));
     });
   });
 
@@ -68,8 +81,10 @@ describe.each(['n1', 'n2'])('through %s', (via) => {
     'reads at ONE on any node see a write at ALL, or a newer one',
     async (scene) => {
       const { sim } = scene;
-      const { kv } = await clientOf(sim, via);
-      const readers = await Promise.all(NODES.map((id) => clientOf(sim, id, `reader of ${id}`)));
+      const { kv } = await connectOnlyTo(sim, via);
+      const readers = await Promise.all(
+        NODES.map((id) => connectOnlyTo(sim, id, `reader of ${id}`)),
+      );
       await scene.interrupt(() => slowDown(sim, 'n3'));
       await kv.putMany(
         KEYS.map((key) => [key, 'next']),
@@ -77,69 +92,71 @@ describe.each(['n1', 'n2'])('through %s', (via) => {
       );
       for (const id of NODES) cutOff(sim, id);
       for (const reader of readers) {
-        const weak = reader.kv.with({ consistency: 'ONE' });
-        expect([...(await weak.getMany(KEYS)), ...(await scanKeys(weak))]).not.toContain('old');
+        const atOne = reader.kv.with({ consistency: 'ONE' });
+        expect([...(await atOne.getMany(KEYS)), ...(await scanKeys(atOne))]).not.toContain('old');
       }
     },
   );
 
   testAfterEachWrite('ALL and THREE fail while a replica is down, and TWO works', async (scene) => {
     const { sim } = scene;
-    const { kv } = await clientOf(sim, via);
+    const { kv } = await connectOnlyTo(sim, via);
     await scene.interrupt(() => sim.machine('n3').crash(true));
-    const ends = (['ALL', 'THREE', 'TWO'] as const).flatMap((consistency, at) => [
-      endOf(kv.put(KEYS[at] as string, 'next', { consistency })),
-      endOf(kv.get(KEYS[at] as string, { consistency })),
+    const results = (['ALL', 'THREE', 'TWO'] as const).flatMap((consistency, at) => [
+      resultOf(kv.put(KEYS[at] as string, 'next', { consistency })),
+      resultOf(kv.get(KEYS[at] as string, { consistency })),
     ]);
-    const succeeded = (await Promise.all(ends)).map((end) => end === 'done');
+    const succeeded = (await Promise.all(results)).map((end) => end === 'done');
     expect(succeeded).toEqual([false, false, false, false, true, true]);
   });
 });
 
-describe.each(NODES)('%s is cut off', (id) => {
+describe.each(NODES)('when %s is cut off', (id) => {
   testAfterEachWrite('no request that needs a majority succeeds through it', async (scene) => {
     const { sim } = scene;
-    const { kv } = await clientOf(sim, id);
+    const { kv } = await connectOnlyTo(sim, id);
     await scene.interrupt(() => cutOff(sim, id));
     const requests = [
       ...Object.values(READS).map((read) => read(kv)),
       ...startEveryWrite(kv, { value: 'next' }),
     ];
-    expect(await Promise.all(requests.map(endOf))).not.toContain('done');
+    expect(await Promise.all(requests.map(resultOf))).not.toContain('done');
   });
 
   describe.each(['ONE', 'LOCAL_ONE', 'LOCAL_QUORUM'] as const)('at %s', (consistency) => {
     testAfterEachWrite('it serves reads and scans within 20 ms', async (scene) => {
       const { sim } = scene;
       const { zone } = sim.list.members.find((member) => member.id === id) ?? {};
-      const kv = (await clientOf(sim, id)).kv.with({ consistency, zone });
+      const kv = (await connectOnlyTo(sim, id)).kv.with({ consistency, zone });
       await scene.interrupt(() => cutOff(sim, id));
       const seen = [];
       for (const pauseMs of [0, 300, 3_000]) {
         await sim.sleep(pauseMs);
         const reading = Promise.all([kv.getMany(KEYS), scanKeys(kv)]);
-        expect(await time(sim, reading)).toBeLessThan(20 + 5);
+        // The node may wait 20 ms for a stage. The other 5 ms are for the network and the disk.
+        expect(await measureMs(sim, reading)).toBeLessThan(20 + 5);
         seen.push(...(await reading).flat());
       }
       for (const value of seen) expect(['old', 'new']).toContain(value);
       heal(sim);
-      // A weak read may see what a LINEARIZABLE write has proposed, but no transaction that aborts.
-      const values = await scene.untilEqual();
-      if (scene.isTransaction && seen.includes('new')) expect(values).toEqual(each('new'));
+      // These reads may see a value that a LINEARIZABLE write has only proposed, but never one of a
+      // transaction that aborts.
+      const values = await scene.untilReplicasEqual();
+      if (scene.isTransaction && seen.includes('new')) expect(values).toEqual(onEveryKey('new'));
     });
 
     testAfterEachWrite('it takes writes unless a transaction locks the key', async (scene) => {
       const { sim } = scene;
       const { zone } = sim.list.members.find((member) => member.id === id) ?? {};
-      const kv = (await clientOf(sim, id)).kv.with({ consistency, zone });
+      const kv = (await connectOnlyTo(sim, id)).kv.with({ consistency, zone });
       await scene.interrupt(() => cutOff(sim, id));
       const isLocked = openRecordsOf(sim.world).some((open) => open.startsWith(id));
-      const ends = await Promise.all(KEYS.map((key) => endOf(kv.put(key, 'next'))));
-      if (!isLocked) expect(ends).toEqual(each('done'));
+      const results = await Promise.all(KEYS.map((key) => resultOf(kv.put(key, 'next'))));
+      if (!isLocked) expect(results).toEqual(onEveryKey('done'));
       heal(sim);
-      const values = await scene.untilEqual();
+      const values = await scene.untilReplicasEqual();
       const allowed = scene.last.isAcknowledged ? ['next'] : ['next', 'new'];
-      for (const value of values.filter((_, at) => ends[at] === 'done'))
+      for (const value of values.filter((_, at) => results[at] === 'done'))
         expect(allowed).toContain(value);
     });
   });
@@ -147,12 +164,12 @@ describe.each(NODES)('%s is cut off', (id) => {
 
 testAfterEachWrite('a put that loses to a clock which is ahead names the winner', async (scene) => {
   const { sim } = scene;
-  const { kv } = await clientOf(sim, 'n2');
-  sim.machine('n1').clock.setSkew(400);
+  const { kv } = await connectOnlyTo(sim, 'n2');
+  sim.machine('n1').clock.setSkew(TOLERATED_SKEW_MS);
   await scene.interrupt(() => {});
   const results = await Promise.all(KEYS.map((key) => kv.put(key, 'next')));
-  await scene.untilOverdue();
-  await scene.untilEqual();
+  await scene.untilWriteDeadline();
+  await scene.untilReplicasEqual();
   for (const [at, { shadowedBy }] of results.entries()) {
     const { value, version } = (await kv.getEntry(KEYS[at] as string)) ?? {};
     if (value === 'next') expect(shadowedBy).toBeUndefined();
@@ -165,14 +182,15 @@ test.each(['LINEARIZABLE', 'intents', 'stage'] as const)(
   (kind) =>
     onNodes('abc', async (sim) => {
       keepDistantKeyUnstaged();
-      const kv = (await clientOf(sim, 'n3')).kv.with({ consistency: 'ONE' });
-      sim.machine('n1').clock.setSkew(400);
-      await WRITES[kind]((await clientOf(sim, 'n1')).kv, KEYS, { value: 'ahead' });
+      const kv = (await connectOnlyTo(sim, 'n3')).kv.with({ consistency: 'ONE' });
+      sim.machine('n1').clock.setSkew(TOLERATED_SKEW_MS);
+      await WRITES[kind]((await connectOnlyTo(sim, 'n1')).kv, KEYS, { value: 'ahead' });
       await sim.sleep(100);
       cutOff(sim, 'n3');
-      const early = endOf(kv.put('a', 'early'));
+      const early = resultOf(kv.put('a', 'early'));
+      // After this, the client's clock has passed the version that n1 gave to its write.
       await sim.sleep(500);
-      expect([await endOf(kv.put('b', 'late')), await kv.get('b')]).toEqual(['done', 'late']);
+      expect([await resultOf(kv.put('b', 'late')), await kv.get('b')]).toEqual(['done', 'late']);
       expect(await early).not.toBe('done');
     }),
 );

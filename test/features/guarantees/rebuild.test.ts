@@ -1,21 +1,24 @@
 import { expect, test } from 'vitest';
 import { onNodes } from '../stages/scenes.js';
-import { clientOf, WRITES } from './requests.js';
+import { connectOnlyTo, WRITES } from './requests.js';
 
-test('a transaction goes past a node that has lost its data, and does not know yet what is finalized', () =>
+test('the SDK sends a transaction past a node that is being rebuilt and does not know yet which features are finalized', () =>
   onNodes('abc', async (sim) => {
     const machine = sim.machine('n1');
     sim.wipe('n1');
     await sim.until(() => machine.node?.replica.servingState.state === 'refilling');
+    // Keeps the rebuild from finishing.
     machine.disk.hangs = 'writes';
     expect(machine.node?.replica.features.report.final).toEqual([]);
 
-    const { kv: pinned } = await clientOf(sim, 'n1');
+    // n1 refuses to coordinate, without any effect.
+    const { kv: pinned } = await connectOnlyTo(sim, 'n1');
     await expect(WRITES.stage(pinned, ['a', 'b'], { value: 'new' })).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       outcome: 'none',
       message: expect.stringContaining('has not caught up'),
     });
+    // A client in the zone of n1 prefers n1, but can fall back to the other nodes.
     const kv = (await sim.connect()).with({ zone: 'a' });
     expect(await WRITES.stage(kv, ['a', 'b'], { value: 'new' })).toMatchObject({ committed: true });
   }));

@@ -1,4 +1,8 @@
 // The procedures of recovery.md, begun at each step of each kind of write.
+//
+// `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
+// (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
+// fault. n1 and n3 have every acknowledged write, whereas n2 may have missed it.
 
 import { describe, expect, test } from 'vitest';
 import { idsOf } from '../../../src/core/members/member-list.js';
@@ -19,8 +23,8 @@ import { WatchRecorder } from '../watch/watch-recorder.js';
 import { damageRecords, heal, NODES } from './faults.js';
 import { testAfterEachWrite, type Scene } from './last-writes.js';
 import {
-  each,
-  endOf,
+  onEveryKey,
+  resultOf,
   expectEveryRead,
   keepDistantKeyUnstaged,
   KEYS,
@@ -29,8 +33,8 @@ import {
   type Value,
 } from './requests.js';
 
-/** What a node that a rescue has given up must leave on its disk. */
-const KEPT = [ALL_RECORDS, ALL_STAGES];
+/** The ranges of the store that a node must leave unchanged after a rescue has excluded it. */
+const KEPT_RANGES = [ALL_RECORDS, ALL_STAGES];
 
 function restartTrusted(sim: ChangingCluster, id: string): void {
   const machine = sim.machine(id);
@@ -39,7 +43,9 @@ function restartTrusted(sim: ChangingCluster, id: string): void {
   machine.start();
 }
 
-/** Waits until the status of a node advises `--trust-folder`, and returns the node that it names. */
+/**
+ * Waits until the status of a node advises `--trust-folder`, and returns the node that it names.
+ */
 async function untilAdvisedToTrust(sim: ChangingCluster, id: string): Promise<string> {
   const find = () =>
     /restart (n\d) once with --trust-folder/.exec(
@@ -49,13 +55,13 @@ async function untilAdvisedToTrust(sim: ChangingCluster, id: string): Promise<st
   return find() as string;
 }
 
-/** Only what the survivor lacks may be lost. n1 and n3 have every acknowledged write. */
+/** Expects that a recovery has lost nothing that the survivor had. Only n2 may lack the write. */
 function expectSaved(scene: Scene, survivor: string, values: readonly Value[]): void {
-  const allowed = survivor === 'n2' ? ['old', 'new'] : scene.freshValues;
+  const allowed = survivor === 'n2' ? ['old', 'new'] : scene.allowedValues;
   for (const value of values) expect(allowed).toContain(value);
 }
 
-describe.each(['n1', 'n3'])('the machine of %s is lost', (id) => {
+describe.each(['n1', 'n3'])('when the machine of %s is lost', (id) => {
   const otherHolder = id === 'n1' ? 'n3' : 'n1';
 
   testAfterEachWrite(
@@ -65,25 +71,25 @@ describe.each(['n1', 'n3'])('the machine of %s is lost', (id) => {
       await scene.interrupt(() => sim.machine(id).crash(true));
       await sim.change(replacing(id, 'n4', id), 'n2');
       sim.machine(otherHolder).crash(true);
-      await scene.expectKept();
+      await scene.expectWritesKept();
       await scene.expectWritable();
     },
     { spares: 1 },
   );
 
   testAfterEachWrite(
-    'declared absent, it brings nothing back when it returns',
+    'and declared absent, it brings nothing back when it returns',
     async (scene) => {
       const { sim } = scene;
       await scene.interrupt(() => sim.machine(id).crash(true));
       await sim.begin({ ...adding('n4', 'b'), absent: [id] }, 'n2');
-      await scene.expectKept();
+      await scene.expectWritesKept();
       await scene.expectWritable();
-      await sim.over();
+      await sim.untilChangeEnds();
       sim.machine(id).start();
       await sim.until(() => sim.machine(id).node?.replica.memberList.hasAllPartitions === true);
       await sim.until(() => KEYS.every((key) => valueOn(sim, id, key) === 'later'));
-      await expectEveryRead(scene.kv, each('later'));
+      await expectEveryRead(scene.kv, onEveryKey('later'));
     },
     { spares: 1 },
   );
@@ -94,8 +100,8 @@ describe.each(['n1', 'n3'])('the machine of %s is lost', (id) => {
     await scene.interrupt(() => sim.machine(id).crash(true));
     await backups.take(kv);
     const saved = KEYS.map((key) => backups.taken[0]?.saved.get(key)?.value);
-    for (const value of saved) expect(scene.freshValues).toContain(value);
-    if (scene.isTransaction) expect(saved).toEqual(each(saved[0]));
+    for (const value of saved) expect(scene.allowedValues).toContain(value);
+    if (scene.isTransaction) expect(saved).toEqual(onEveryKey(saved[0]));
     await scene.expectWritable();
     await restoreInto(kv, backups.chain, { onConflict: 'replace' });
     await expectEveryRead(kv, saved);
@@ -106,14 +112,14 @@ describe.each(['n1', 'n3'])('the machine of %s is lost', (id) => {
     const seen = new WatchRecorder(kv.watch());
     await sim.sleep(3_000);
     await scene.interrupt(() => sim.machine(id).crash(true));
-    await scene.untilOverdue();
+    await scene.untilWriteDeadline();
     await sim.sleep(5_000);
     const last = KEYS.map((key) => seen.lines.findLast((line) => line.startsWith(key))?.slice(2));
-    expect(last).toEqual(await scene.expectKept());
+    expect(last).toEqual(await scene.expectWritesKept());
   });
 });
 
-describe.each(NODES)('only %s keeps its data', (survivor) => {
+describe.each(NODES)('when only %s keeps its data', (survivor) => {
   const lost = NODES.filter((id) => id !== survivor);
 
   testAfterEachWrite('the others wait, and lose nothing if their folders return', async (scene) => {
@@ -128,33 +134,38 @@ describe.each(NODES)('only %s keeps its data', (survivor) => {
       }),
     );
     await untilAdvisedToTrust(sim, lost[0] as string);
-    const ends = await Promise.all(Object.values(READS).map((read) => endOf(read(kv))));
-    expect(ends).not.toContain('done');
+    const results = await Promise.all(Object.values(READS).map((read) => resultOf(read(kv))));
+    expect(results).not.toContain('done');
     for (const machine of machines) machine.crash(false);
     for (const [at, { disk }] of machines.entries()) disk.restore(folders[at]);
     heal(sim);
-    await scene.untilEqual();
-    await scene.expectKept();
+    await scene.untilReplicasEqual();
+    await scene.expectWritesKept();
     await scene.expectWritable();
   });
 
-  testAfterEachWrite('--trust-folder on the named node keeps what it has', async (scene) => {
-    const { sim } = scene;
-    const staged = await scene.interrupt(() => {
-      for (const id of lost) sim.wipe(id);
-      return stagedOn(sim);
-    });
-    restartTrusted(sim, await untilAdvisedToTrust(sim, lost[0] as string));
-    // A stage waits up to 30 s for the node that is still being rebuilt.
-    if (staged !== '') await sim.sleep(30_000);
-    const values = await scene.untilEqual();
-    // A commit that is still staged may be undone, but only as a whole.
-    if (staged === '') expectSaved(scene, survivor, values);
-    else expect([each('old'), each('new')]).toContainEqual(values);
-    await scene.expectWritable();
-  });
+  testAfterEachWrite(
+    '--trust-folder on the named node keeps the data of the survivor',
+    async (scene) => {
+      const { sim } = scene;
+      const staged = await scene.interrupt(() => {
+        for (const id of lost) sim.wipe(id);
+        return stagedOn(sim);
+      });
+      restartTrusted(sim, await untilAdvisedToTrust(sim, lost[0] as string));
+      // A stage waits up to 30 s for the node that is still being rebuilt.
+      if (staged !== '') await sim.sleep(30_000);
+      const values = await scene.untilReplicasEqual();
+      // A commit that is still staged may be undone, but only as a whole.
+      if (staged === '') expectSaved(scene, survivor, values);
+      else expect([onEveryKey('old'), onEveryKey('new')]).toContainEqual(values);
+      await scene.expectWritable();
+    },
+  );
 
-  /** The survivor has just restarted, so it is still waiting for its peers. */
+  /**
+   * Crashes all nodes, restarts the survivor, and rescues it while it still waits for its peers.
+   */
   async function rescue(scene: Scene): Promise<void> {
     const { sim } = scene;
     await scene.interrupt(() => {
@@ -165,9 +176,9 @@ describe.each(NODES)('only %s keeps its data', (survivor) => {
     await sim.change({ kind: 'rescue', lost, absent: [] }, survivor);
   }
 
-  testAfterEachWrite('a rescue keeps what it has, and every write works again', async (scene) => {
+  testAfterEachWrite('a rescue keeps its data, and every write works again', async (scene) => {
     await rescue(scene);
-    expectSaved(scene, survivor, await scene.untilEqual());
+    expectSaved(scene, survivor, await scene.untilReplicasEqual());
     await scene.expectWritable();
   });
 
@@ -175,7 +186,7 @@ describe.each(NODES)('only %s keeps its data', (survivor) => {
     const { sim } = scene;
     await rescue(scene);
     const returning = sim.machine(lost[0] as string);
-    const contents = () => KEPT.map((range) => returning.disk.entries(range));
+    const contents = () => KEPT_RANGES.map((range) => returning.disk.entries(range));
     const before = contents();
     returning.start();
     await sim.sleep(5_000);
@@ -183,7 +194,7 @@ describe.each(NODES)('only %s keeps its data', (survivor) => {
   });
 });
 
-describe.each(['n1 n2', 'n1 n3', 'n1 n2 n3'])('the records are damaged on %s', (ids) => {
+describe.each(['n1 n2', 'n1 n3', 'n1 n2 n3'])('when the records are damaged on %s', (ids) => {
   const damaged = ids.split(' ');
   const intact = NODES.find((id) => !damaged.includes(id));
 
@@ -195,14 +206,14 @@ describe.each(['n1 n2', 'n1 n3', 'n1 n2 n3'])('the records are damaged on %s', (
     // A write that was under way may replace a damaged record, but no read may guess.
     for (const read of Object.values(READS))
       for (const value of await read(kv).catch(() => []))
-        expect(scene.freshValues).toContain(value);
+        expect(scene.allowedValues).toContain(value);
     await sim.sleep(6_000);
     for (const id of damaged)
       await sim
         .node(id)
         .maintenance.recordRepair.acceptLoss(() => {}, new AbortController().signal);
     await sim.until(() => !sim.world.isAbstaining());
-    const values = await scene.untilEqual();
+    const values = await scene.untilReplicasEqual();
     if (intact !== undefined) expectSaved(scene, intact, values);
     else for (const value of values) expect([undefined, 'new']).toContain(value);
     await scene.expectWritable();
@@ -210,7 +221,7 @@ describe.each(['n1 n2', 'n1 n3', 'n1 n2 n3'])('the records are damaged on %s', (
 });
 
 test.each(Object.entries(WRITES))(
-  'after a member change, a write of the kind %s outlasts an empty start of its only two holders',
+  'after a membership change, a write of the kind %s survives if its only two holders start once without their volumes',
   (_, write) =>
     onNodes(
       'aaa',
@@ -226,6 +237,7 @@ test.each(Object.entries(WRITES))(
         await sim.until(() => stagedOn(sim) === '');
         expect(sim.has(third)).toBe(false);
 
+        // Both holders start on an empty disk first, and then on their own disk again.
         for (const isMounted of [false, true]) {
           for (const machine of holders.map((id) => sim.machine(id))) {
             machine.crash(true);
@@ -234,7 +246,7 @@ test.each(Object.entries(WRITES))(
             machine.start();
           }
           await sim.sleep(10_000);
-          expect(await endOf(kv.get('key'))).toBe('NO_QUORUM');
+          expect(await resultOf(kv.get('key'))).toBe('NO_QUORUM');
         }
         restartTrusted(sim, holders[0] as string);
         await sim.until(() => holders.every((id) => sim.serves(id)));

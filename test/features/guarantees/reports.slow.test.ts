@@ -35,7 +35,7 @@ function loggedByN1({ log }: InProcessCluster, events: RegExp): Logged[] {
     .filter(({ node, event }) => node === 'n1' && events.test(event));
 }
 
-test('a node with a new disk logs its loss, each source and its return, and then verifies', async () => {
+test('a node with a new disk logs its loss, each source of its rebuild and its return, and ends up equal to the others', async () => {
   await using cluster = await startWithData(3);
   await cluster.node().stop();
   rmSync(join(cluster.folder, 'n1'), { recursive: true });
@@ -54,6 +54,7 @@ test('damaged records are counted, logged and explained, and so is the loss of e
   await node.stop();
   const store = await openLevelStore(join(cluster.folder, 'n1'));
   const batch = store.batch();
+  // Overwrite every record with bytes that fail the checksum.
   for (const key of Object.keys(DATA)) batch.put(recordKey(Buffer.from(key)), Buffer.alloc(60, 1));
   await batch.commit({ sync: true });
   await store.close();
@@ -65,6 +66,7 @@ test('damaged records are counted, logged and explained, and so is the loss of e
     'n1 has damaged records for 12 keys',
   );
   expect((await shell(cluster, 'kvctl explain key/3')).text).toMatch(/^n2 +yes +found/m);
+  // One log line lists at most ten of the twelve keys.
   await eventually('it logs ten keys', () =>
     loggedByN1(cluster, /^record\.unreadable$/).some(({ latest }) => latest?.length === 10),
   );
@@ -97,7 +99,7 @@ test('a node that cannot restart after damage says why it is waiting, and tries 
 
 test('verify --deep finds a damaged table under a running node, which corrects it', async () => {
   await using cluster = await startWithData(1);
-  // An opening turns the log into a table.
+  // Restart the node, because opening the store turns LevelDB's log into a table file.
   await cluster.node().start();
   await untilPrinted(cluster, 'kvctl verify --deep', /equal/);
   const { path, block } = await newestBlockOf(

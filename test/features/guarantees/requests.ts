@@ -14,7 +14,9 @@ import type { Client } from '../apps/sim-client.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { around } from '../transactions/interference.js';
 
-/** One for each kind of request, so that each can be the first to meet what a write has left. */
+/**
+ * One key for each kind of write, so that each kind can be the first to use a key after a fault.
+ */
 export const KEYS = ['a', 'b', 'c', 'd'];
 
 export type Value = string | undefined;
@@ -29,6 +31,9 @@ export type Write = (kv: Kv<string>, keys: readonly string[], change: Change) =>
 /** A transaction that checks this key is never staged, as if the key had other replicas. */
 const DISTANT_KEY = 'distant';
 
+/**
+ * Makes `WRITES.intents` commit through intents. Otherwise three nodes would stage every commit.
+ */
 export function keepDistantKeyUnstaged(): void {
   around(StagedCommits, 'chooseRoute', (choose, [attempt]) =>
     attempt.items.some(({ key }) => Buffer.from(key).toString().startsWith(DISTANT_KEY))
@@ -65,7 +70,7 @@ export async function scanKeys(kv: Kv<string>): Promise<Value[]> {
   return KEYS.map((key) => contents[key]);
 }
 
-/** The reads that are promised to be fresh. Those that may finish a write come last. */
+/** The reads that must see every acknowledged write. Reads that may complete a write come last. */
 export const READS: Record<string, (kv: Kv<string>) => Promise<Value[]>> = {
   scan: scanKeys,
   QUORUM: (kv) => kv.getMany(KEYS),
@@ -73,7 +78,8 @@ export const READS: Record<string, (kv: Kv<string>) => Promise<Value[]>> = {
   snapshot: async (kv) => (await kv.snapshot(KEYS)).map((entry) => entry?.value),
 };
 
-export function each<T>(value: T): T[] {
+/** Returns the value once for each of `KEYS`. */
+export function onEveryKey<T>(value: T): T[] {
   return KEYS.map(() => value);
 }
 
@@ -82,14 +88,14 @@ export async function expectEveryRead(kv: Kv<string>, values: readonly Value[]):
 }
 
 /** Resolves to `done`, or to the code of the error. */
-export function endOf(request: Promise<unknown>): Promise<string> {
+export function resultOf(request: Promise<unknown>): Promise<string> {
   return request.then(
     () => 'done',
     (error: KvError) => error.code,
   );
 }
 
-/** Starts one write of each kind, each on a key of its own. */
+/** Starts one write of each kind, each on its own key. `shift` rotates the keys. */
 export function startEveryWrite(kv: Kv<string>, change: Change, shift = 0): Promise<unknown>[] {
   return Object.values(WRITES).map((write, at) =>
     write(kv, [KEYS[(at + shift) % KEYS.length] as string], change),
@@ -100,20 +106,20 @@ export function startEveryWrite(kv: Kv<string>, change: Change, shift = 0): Prom
 export async function expectEveryWrite(kv: Kv<string>): Promise<void> {
   for (const [shift, value] of ['first', undefined, 'third', 'later'].entries()) {
     await Promise.all(startEveryWrite(kv, { value }, shift));
-    expect(await kv.getMany(KEYS)).toEqual(each(value));
+    expect(await kv.getMany(KEYS)).toEqual(onEveryKey(value));
   }
-  await expectEveryRead(kv, each('later'));
+  await expectEveryRead(kv, onEveryKey('later'));
 }
 
 /** Resolves to the virtual time that the work took. */
-export async function time({ world }: SimCluster, work: Promise<unknown>): Promise<number> {
+export async function measureMs({ world }: SimCluster, work: Promise<unknown>): Promise<number> {
   const startMs = world.kernel.nowMs;
   await work;
   return world.kernel.nowMs - startMs;
 }
 
 /** A client that can reach only one node, so that the SDK cannot go around it. */
-export async function clientOf({ world }: SimCluster, id: string, name = id): Promise<Client> {
+export async function connectOnlyTo({ world }: SimCluster, id: string, name = id): Promise<Client> {
   const host = world.shape.nodes;
   const stream = createStream(world.shape.seed, `client of ${name}`);
   const process = new SimProcess(world.kernel, `c-${name}`, host, world.clockOf(host), stream);

@@ -1,3 +1,6 @@
+// How membership changes form and keep cells, and what kvctl says about them. No cluster runs here.
+// Zones are written as one letter per node: 'aab' means n1 and n2 in zone a, and n3 in zone b.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { listCellWarnings, suggestCells } from '../../../cli/commands/cluster/cell-preview.js';
@@ -28,7 +31,7 @@ import {
 /** The nodes n1, n2, ..., with one letter for the zone of each. */
 const nodesIn = (zones: string): Member[] =>
   zones.split('').map((zone, at) => ({ id: `n${at + 1}`, address: '', zone }));
-const plain = (zones: string, replication = 3): Roster => ({
+const withoutCells = (zones: string, replication = 3): Roster => ({
   members: nodesIn(zones),
   replication,
 });
@@ -39,12 +42,13 @@ const inCells = (zones: string, replication = 3): Roster => ({
 const moving = (id: string, zone: string): MemberChange => ({ kind: 'zone', id, zone, absent: [] });
 const isWhole = ({ members, replication }: Roster) =>
   hasWholeCells(createPlacement(members, replication));
-const show = ({ members }: Roster): string =>
+const formatCells = ({ members }: Roster): string =>
   listCells(members)
     .map((cell) => idsOf(cell.members).join(' '))
     .join(' | ');
 
-function after(first: Roster, ...changes: MemberChange[]): Roster {
+/** Returns the membership that results from the changes. */
+function afterChanges(first: Roster, ...changes: MemberChange[]): Roster {
   return changes.reduce(
     (roster, change) =>
       planMemberChange(new Layout(createInitialList(roster)), change, '')?.next ?? roster,
@@ -52,7 +56,7 @@ function after(first: Roster, ...changes: MemberChange[]): Roster {
   );
 }
 
-const SIX = inCells('aaaaaa');
+const TWO_CELLS = inCells('aaaaaa');
 
 describe('forming cells', () => {
   // Initial members of different releases must agree, so these results can never change.
@@ -66,13 +70,13 @@ describe('forming cells', () => {
     ['aabbcc', 'n1 n3 n5 | n2 n4 n6'],
     ['aaaabb', 'n1 n2 n5 | n3 n4 n6'],
   ])('nodes in the zones %s form "%s", in whatever order they are named', (zones, cells) => {
-    expect(show(inCells(zones))).toBe(cells);
+    expect(formatCells(inCells(zones))).toBe(cells);
     expect(formCells(nodesIn(zones).toReversed(), 3)).toEqual(inCells(zones).members);
   });
 
   test('a cluster that grows gets the cells of one that starts at that size', () => {
-    const grown = after(
-      plain('a'),
+    const grown = afterChanges(
+      withoutCells('a'),
       addingCells('n2/b n3/c n4/a n5/b n6/c'),
       addingCells('n7/a n8/b n9/c'),
     );
@@ -80,43 +84,47 @@ describe('forming cells', () => {
   });
 
   test('each new node fills the cell that lacks its zone', () => {
-    const short = after(inCells('abcabd'), removing('n3'), removing('n5'));
-    expect(show(after(short, addingCells('n7/c n8/d')))).toBe('n1 n2 n8 | n4 n6 n7');
+    const short = afterChanges(inCells('abcabd'), removing('n3'), removing('n5'));
+    expect(formatCells(afterChanges(short, addingCells('n7/c n8/d')))).toBe('n1 n2 n8 | n4 n6 n7');
   });
 
   test.each([
-    ['take 3, 6, 9, ... new nodes, not 2', plain('aaa'), addingCells('n4 n5 n5')],
-    ['take 1, 4, 7, ... new nodes, not 3', after(SIX, removing('n6')), addingCells('n7 n8 n9')],
-    ['zones of (n4/a, n6/b, n5/a) are uneven', plain('abc'), addingCells('n4/a n5/a n6/b')],
-    ['already has 6 members without cells', plain('aaaaaa'), addingCells('n4 n5 n6')],
-    ['no cell includes n7', after(SIX, adding('n7')), addingCells('n8 n9')],
-    ['the replication factor is 1', plain('a', 1), addingCells('n2')],
-    ['n4 is not in a cell', plain('aaaa'), removingCell('n4')],
-    ['too few replicas are left', SIX, removingCell('n4', 'n4', 'n5')],
+    ['take 3, 6, 9, ... new nodes, not 2', withoutCells('aaa'), addingCells('n4 n5 n5')],
+    [
+      'take 1, 4, 7, ... new nodes, not 3',
+      afterChanges(TWO_CELLS, removing('n6')),
+      addingCells('n7 n8 n9'),
+    ],
+    ['zones of (n4/a, n6/b, n5/a) are uneven', withoutCells('abc'), addingCells('n4/a n5/a n6/b')],
+    ['already has 6 members without cells', withoutCells('aaaaaa'), addingCells('n4 n5 n6')],
+    ['no cell includes n7', afterChanges(TWO_CELLS, adding('n7')), addingCells('n8 n9')],
+    ['the replication factor is 1', withoutCells('a', 1), addingCells('n2')],
+    ['n4 is not in a cell', withoutCells('aaaa'), removingCell('n4')],
+    ['too few replicas are left', TWO_CELLS, removingCell('n4', 'n4', 'n5')],
   ])('a change is refused with "%s"', (reason, roster, change) => {
-    expect(() => after(roster, change)).toThrow(reason);
+    expect(() => afterChanges(roster, change)).toThrow(reason);
   });
 
   test.each([
-    ['Name that many.', SIX],
-    ['Name that many, or leave out --cells.', plain('aaa')],
+    ['Name that many.', TWO_CELLS],
+    ['Name that many, or leave out --cells.', withoutCells('aaa')],
   ])('a wrong count gets the advice "%s"', (advice, roster) => {
-    expect(() => after(roster, addingCells('n7'))).toThrow(
+    expect(() => afterChanges(roster, addingCells('n7'))).toThrow(
       expect.objectContaining({ advice: `Nothing was changed. ${advice}` }),
     );
   });
 
-  test('the last cell is an ordinary cluster', () => {
-    expect(after(SIX, removingCell('n5'))).toEqual(plain('aaa'));
+  test('a cluster that shrinks to one cell becomes a cluster without cells', () => {
+    expect(afterChanges(TWO_CELLS, removingCell('n5'))).toEqual(withoutCells('aaa'));
     const oneByOne = ['n4', 'n5', 'n6'].map((id) => removing(id));
-    expect(after(SIX, ...oneByOne, adding('n4', 'a'))).toEqual(plain('aaaa'));
+    expect(afterChanges(TWO_CELLS, ...oneByOne, adding('n4', 'a'))).toEqual(withoutCells('aaaa'));
   });
 });
 
-describe('the plan', () => {
+describe('the preview of a change', () => {
   test('advises --cells to a cluster with cells that grows without it', () => {
     const change = adding('n7 n8 n9', 'a');
-    const [warning] = listCellWarnings(SIX, after(SIX, change), change);
+    const [warning] = listCellWarnings(TWO_CELLS, afterChanges(TWO_CELLS, change), change);
     expect(warning).toContain('`kvctl cluster add --cells NODE...` instead');
     expect(warning).not.toContain('Remove');
   });
@@ -127,24 +135,32 @@ describe('the plan', () => {
     ['not spread evenly over the zones', moving('n1', 'b'), [moving('n4', 'b')]],
     ['and n3, n6 none', replicating(2), [removing('n3'), removing('n6')]],
     ['n1, n4 would hold 256', replicating(4), [addingCells('n7/a n8/a')]],
-  ])('warns that "%s", and its advice mends the cells', (text, change, remedies) => {
-    const broken = after(SIX, change);
-    expect(listCellWarnings(SIX, broken, change)).toEqual([expect.stringContaining(text)]);
-    const mended = after(broken, ...remedies);
-    expect(listCellWarnings(broken, mended, change)).toEqual([]);
-    expect(isWhole(mended)).toBe(true);
-  });
+  ])(
+    'warns that "%s", and following its advice makes the cells whole again',
+    (text, change, remedies) => {
+      const broken = afterChanges(TWO_CELLS, change);
+      expect(listCellWarnings(TWO_CELLS, broken, change)).toEqual([expect.stringContaining(text)]);
+      const repaired = afterChanges(broken, ...remedies);
+      expect(listCellWarnings(broken, repaired, change)).toEqual([]);
+      expect(isWhole(repaired)).toBe(true);
+    },
+  );
 
   test.each([
-    ['aaa', 'n4 n5 n6', 1],
-    ['aaa', 'n4', 0],
-    ['abc', 'n4 n5 n6', 0],
-    ['a', 'n2 n3', 0],
-    ['aaaaaa', 'n7 n8 n9', 0],
-  ])('mentions --cells only where it would form some: zones %s, adding %s', (zones, ids, lines) => {
-    const change = adding(ids, 'a');
-    expect(suggestCells(plain(zones), after(plain(zones), change), change)).toHaveLength(lines);
-  });
+    { zones: 'aaa', ids: 'n4 n5 n6', suggestions: 1 },
+    { zones: 'aaa', ids: 'n4', suggestions: 0 },
+    { zones: 'abc', ids: 'n4 n5 n6', suggestions: 0 },
+    { zones: 'a', ids: 'n2 n3', suggestions: 0 },
+    { zones: 'aaaaaa', ids: 'n7 n8 n9', suggestions: 0 },
+  ])(
+    'suggests --cells only if that would form cells, when $ids join the zones $zones',
+    ({ zones, ids, suggestions }) => {
+      const change = adding(ids, 'a');
+      expect(
+        suggestCells(withoutCells(zones), afterChanges(withoutCells(zones), change), change),
+      ).toHaveLength(suggestions);
+    },
+  );
 });
 
 test('any sequence of changes keeps the cells whole, or warns first', () => {
@@ -167,7 +183,7 @@ test('any sequence of changes keeps the cells whole, or warns first', () => {
     fc.integer({ min: 2, max: 4 }).map((factor) => replicating(factor)),
     fc.tuple(id, id).map((lost): MemberChange => ({ kind: 'rescue', lost, absent: [] })),
   );
-  const first = fc.constantFrom(plain('abc'), SIX, inCells('abcabcabc'));
+  const first = fc.constantFrom(withoutCells('abc'), TWO_CELLS, inCells('abcabcabc'));
   fc.assert(
     fc.property(first, fc.array(anyChange, { minLength: 6 }), (roster, changes) => {
       changes.reduce(expectLawfulChange, roster);
@@ -176,12 +192,16 @@ test('any sequence of changes keeps the cells whole, or warns first', () => {
   );
 });
 
+/**
+ * Applies a change, and checks that it gets a warning exactly if it leaves uneven cells. Returns
+ * the new membership, or the old one if the change is refused.
+ */
 function expectLawfulChange(from: Roster, change: MemberChange): Roster {
   // A node rejects an unknown member before it plans.
   if ('id' in change && !idsOf(from.members).includes(change.id)) return from;
   let to: Roster;
   try {
-    to = after(from, change);
+    to = afterChanges(from, change);
   } catch (error) {
     if (error instanceof KvError && error.code !== 'INTERNAL') return from;
     throw error;
@@ -206,8 +226,11 @@ function expectLawfulChange(from: Roster, change: MemberChange): Roster {
   return to;
 }
 
-/** In percent: the node pairs whose failure loses a quorum, and the keys then affected. */
-function measureDoubleFailures(roster: Roster): number[] {
+/**
+ * Returns two percentages: how many pairs of nodes cause a loss of quorum if both fail, and how
+ * many keys such a failure affects on average.
+ */
+function measureDoubleFailures(roster: Roster): { pairs: number; keys: number } {
   const ids = idsOf(roster.members);
   const sets = computeReplicas(roster).map(idsOf);
   const shares = ids.flatMap((a, at) =>
@@ -216,16 +239,23 @@ function measureDoubleFailures(roster: Roster): number[] {
       .map((b) => sets.filter((set) => set.includes(a) && set.includes(b)).length / PARTITIONS),
   );
   const losses = shares.filter((share) => share > 0);
-  return [losses.length / shares.length, losses.reduce((a, b) => a + b) / losses.length].map(
-    (share) => Math.round(100 * share),
-  );
+  return {
+    pairs: Math.round(100 * (losses.length / shares.length)),
+    keys: Math.round(100 * (losses.reduce((a, b) => a + b) / losses.length)),
+  };
 }
 
 test.each([
-  [6, [80, 25], [40, 50]],
-  [9, [75, 11], [25, 33]],
-  [12, [73, 6], [18, 25]],
-])('two failures among %i nodes cost what the manual states', (nodes, without, withCells) => {
-  const zones = 'abc'.repeat(nodes / 3);
-  expect([plain(zones), inCells(zones)].map(measureDoubleFailures)).toEqual([without, withCells]);
-});
+  { nodes: 6, without: { pairs: 80, keys: 25 }, withCells: { pairs: 40, keys: 50 } },
+  { nodes: 9, without: { pairs: 75, keys: 11 }, withCells: { pairs: 25, keys: 33 } },
+  { nodes: 12, without: { pairs: 73, keys: 6 }, withCells: { pairs: 18, keys: 25 } },
+])(
+  'two failures among $nodes nodes have the effects that the manual states',
+  ({ nodes, without, withCells }) => {
+    const zones = 'abc'.repeat(nodes / 3);
+    expect([withoutCells(zones), inCells(zones)].map(measureDoubleFailures)).toEqual([
+      without,
+      withCells,
+    ]);
+  },
+);

@@ -1,3 +1,6 @@
+// Membership changes and failures in a simulated cluster with cells. In `removing` and
+// `removingCell`, the ids after the first are nodes that the operator declares dead.
+
 import { expect, test } from 'vitest';
 import { hasWholeCells } from '../../../src/core/cluster/cells.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
@@ -13,8 +16,10 @@ import {
 
 const KEYS = Array.from({ length: 20 }, (_, index) => `key${index}`);
 const SECOND_CELL = addingCells('n4/a n5/b n6/c');
+/** How many of the 256 partitions the placement hash gives to the cell of n4, n5 and n6. */
+const SECOND_CELL_PARTITIONS = 122;
 
-/** Plays a scene on the cells n1 to n3 and n4 to n6, which hold `KEYS`. n7 is spare. */
+/** Runs a scene on the cells n1 to n3 and n4 to n6, which hold `KEYS`. n7 is a spare node. */
 function withTwoCells(scene: (sim: ChangingCluster) => Promise<void>): Promise<void> {
   return withChangingCluster({ spares: 4 }, async (sim) => {
     const kv = await sim.connect();
@@ -30,6 +35,7 @@ async function readKeys(sim: ChangingCluster): Promise<string[]> {
   return values.filter((value) => value !== undefined);
 }
 
+/** Cuts the power of these nodes, and gives the others time to notice. */
 async function crash(sim: ChangingCluster, ...ids: string[]): Promise<void> {
   for (const id of ids) sim.machine(id).crash(true);
   await sim.sleep(3_000);
@@ -58,7 +64,7 @@ test('no request fails while a second cell joins, and the first one leaves', () 
     expect(idsOf(sim.list.members)).toEqual(['n4', 'n5', 'n6']);
   }));
 
-test('the removal of a cell waits for a dead member, until it is aborted or told to go on', () =>
+test('the removal of a cell waits for a dead member, until it is aborted or the member is declared dead', () =>
   withTwoCells(async (sim) => {
     await crash(sim, 'n5');
     const begun = await sim.begin(removingCell('n4'));
@@ -68,7 +74,7 @@ test('the removal of a cell waits for a dead member, until it is aborted or told
     await sim.begin(removingCell('n4'));
     await crash(sim, 'n3');
     await sim.change(removingCell('n5', 'n5', 'n3'));
-    // n3 returns with a list of six, of which only half are left.
+    // n3 missed the change. It returns with the list of six members, of which only three still run.
     await crash(sim, 'n4', 'n6');
     sim.machine('n3').start();
     await sim.until(
@@ -115,12 +121,14 @@ test('a rescue of a whole cell loses only its keys, and says so', () =>
     const lost = ['n4', 'n5', 'n6'];
     const lostKeys = recordsOn(sim, 'n4');
     await crash(sim, ...lost);
-    expect((await sim.begin({ kind: 'rescue', lost, absent: [] })).withoutCopy).toHaveLength(122);
-    await sim.over();
+    expect((await sim.begin({ kind: 'rescue', lost, absent: [] })).withoutCopy).toHaveLength(
+      SECOND_CELL_PARTITIONS,
+    );
+    await sim.untilChangeEnds();
     expect(await readKeys(sim)).toHaveLength(KEYS.length - lostKeys);
   }));
 
-test('a cell whose folders are all empty does not take itself for new', () =>
+test('a cell whose folders are all empty waits for the other cell, and does not start as new', () =>
   withChangingCluster({ zones: 'abcabc'.split(''), cells: true, spares: 0 }, async (sim) => {
     const [kept, wiped] = [
       ['n1', 'n2', 'n3'],
@@ -135,7 +143,7 @@ test('a cell whose folders are all empty does not take itself for new', () =>
     await sim.until(() => states().every((state) => state === 'refilling'));
   }));
 
-test('a cell that restarts from old copies hears from the other cell before it serves', () =>
+test('a cell that restarts from old copies of its folders learns of its loss before it serves', () =>
   withTwoCells(async (sim) => {
     const cell = ['n4', 'n5', 'n6'].map((id) => sim.machine(id));
     const copies = cell.map(({ disk }) => disk.backup());
@@ -144,6 +152,7 @@ test('a cell that restarts from old copies hears from the other cell before it s
     await sim.sleep(5_000);
     await crash(sim, ...idsOf(cell));
     for (const [index, machine] of cell.entries()) {
+      // Delay the other cell's messages, so that the restored nodes hear from each other first.
       for (const id of ['n1', 'n2', 'n3'])
         sim.world.network.delay(sim.machine(id).host, machine.host, 100);
       machine.disk.restore(copies[index]);
@@ -156,6 +165,7 @@ test('a cell that restarts from old copies hears from the other cell before it s
 
 test('a new cell is checked with the zones that its nodes report', () =>
   withChangingCluster({ zones: ['a', 'a', 'a'], spares: 3 }, async (sim) => {
+    // The change names no zones. Each node reports the zone in its identity file (`certified`).
     for (const id of ['n4', 'n5', 'n6'])
       Object.assign(sim.node(id).reconfiguration.ports, { certified: { id, zone: 'a' } });
     await sim.change(addingCells('n4 n5 n6'));

@@ -5,7 +5,7 @@ import { whyNotAtomic } from './atomic-register.js';
 import { adding, withChangingCluster, removing, replacing } from './changing-cluster.js';
 import { RULES } from './rules.js';
 
-test.each(RULES)('$says', async (rule) => {
+test.each(RULES.map((rule) => [rule.says, rule] as const))('%s', async (_, rule) => {
   await expect(withChangingCluster(rule, rule.scene)).resolves.toBeUndefined();
 });
 
@@ -55,7 +55,7 @@ test('one node of three goes on after a rescue, and a lost one that returns keep
     for (const id of rescue.lost) sim.machine(id).crash(false);
     await sim.sleep(3_000);
     expect((await sim.begin(rescue)).endangered).toHaveLength(256);
-    await sim.over();
+    await sim.untilChangeEnds();
     await sim.change(adding('n4 n5'));
     sim.machine('n2').start();
     await sim.sleep(5_000);
@@ -71,7 +71,7 @@ test('a survivor that has just restarted can be rescued without waiting for the 
     sim.machine('n1').start();
     await sim.until(() => sim.machine('n1').node !== undefined);
     await sim.begin({ kind: 'rescue', lost: ['n2', 'n3'], absent: [] });
-    expect(await sim.over()).toBeLessThan(5_000);
+    expect(await sim.untilChangeEnds()).toBeLessThan(5_000);
     expect(await (await sim.connect()).get('key')).toBe('before');
   }));
 
@@ -97,14 +97,14 @@ test('a watch goes on without a reset while its nodes are replaced', () =>
       const id = sim.feeders[0]?.id ?? '';
       await sim.begin(replacing(id, by), id);
       await kv.put(`during ${by}`, '');
-      await sim.over();
+      await sim.untilChangeEnds();
       await kv.put(`after ${by}`, '');
       await sim.until(() => seen.has(`during ${by}`) && seen.has(`after ${by}`));
     }
     expect(seen).not.toContain('reset');
   }));
 
-test('partitions that lack their data are filled even if the first list is still in force', () =>
+test('partitions that lack their data are filled even under the initial member list', () =>
   withChangingCluster({}, async (sim) => {
     const { replica, reconfiguration } = sim.node('n1');
     await sim.store(['n2', 'n3'], 'key', 'value');
@@ -138,12 +138,12 @@ test.each([
       return ask(kind, ...rest);
     };
     await sim.begin(adding('n2'));
-    expect(await sim.over()).toBeLessThan(withinMs);
+    expect(await sim.untilChangeEnds()).toBeLessThan(withinMs);
     expect(calls).toBe(2);
   }),
 );
 
-test('a command about a node that is leaving does not pass for the change under way', () =>
+test('a command about a node that is leaving is refused, and not mistaken for the change in progress', () =>
   withChangingCluster({}, async (sim) => {
     sim.machine('n3').crash(true);
     await sim.begin(removing('n3'));
@@ -164,7 +164,7 @@ test('a change without enough voters has no effect, and names those that are mis
     );
   }));
 
-test('the second checker refuses a stale read, and reads that go back and forth', () => {
+test('the checker of atomic registers refuses a stale read, and reads that go back and forth', () => {
   const [a, b] = [
     { isWrite: true, value: 'a', beganMs: 0, endedMs: 1 },
     { isWrite: true, value: 'b', beganMs: 2, endedMs: 9 },

@@ -1,3 +1,6 @@
+// A simulated cluster for tests of membership changes, and builders for the changes. The members
+// are n1, n2, and so on. They are followed by spare nodes, which run but are not members yet.
+
 import { formCells } from '../../../src/core/cluster/cells.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
@@ -15,28 +18,34 @@ import { Trace } from '../../sim/world/trace.js';
 import { World } from '../../sim/world/world.js';
 import { SimCluster } from '../../sim/world/sim-cluster.js';
 import { buildCopyCall } from '../../../src/maintenance/bootstrap/rebuild.js';
+
+/** The key that `has` and `write` use, and its partition, which `serves` uses. */
 export const KEY = Buffer.from('key');
 export const PARTITION = partitionOf(hashKey(KEY, false));
 
 export interface Setting {
+  /** The zone of each initial member. Default: a, b and c. */
   readonly zones?: readonly string[];
   readonly replication?: number;
   readonly keyGroups?: boolean;
   readonly cells?: boolean;
+  /** The number of spare nodes. Default: 2. */
   readonly spares?: number;
   readonly antiEntropyMs?: number;
   readonly seed?: number;
   readonly upkeep?: Partial<MaintenanceTiming>;
 }
+
+/** Plants a defect in a node, each time that the node starts. */
 export type Patch = (node: Node) => void;
 
-/** Plays a scene on simulated nodes, one for each of `zones`, and two spare ones. */
+/** Starts a cluster, runs `scene`, and then fails if a law of the simulation was broken. */
 export function withChangingCluster(
   setting: Setting,
   scene: (sim: ChangingCluster) => Promise<void>,
   defect?: Patch,
 ): Promise<void> {
-  // By default only member changes copy records, so that nothing makes up for their mistakes.
+  // By default, anti-entropy never runs, so that it cannot hide a mistake of a membership change.
   const { zones = ['a', 'b', 'c'], replication = 3, antiEntropyMs = 86_400_000 } = setting;
   const drawn = drawShape({ seed: setting.seed ?? 1, nodes: zones.length, clients: 1 });
   const members = drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' }));
@@ -71,16 +80,18 @@ export class ChangingCluster extends SimCluster {
     return this.world.members.layout.list;
   }
 
+  /** Asks the node `on` to start a change, without waiting for its end. */
   begin(change: MemberChange, on = 'n1'): Promise<MemberChangeStarted> {
     return this.node(on).members.begin(change, this.deadlineOn(on));
   }
 
+  /** Starts a change, and waits until it has ended. */
   async change(change: MemberChange, on = 'n1'): Promise<void> {
     await this.begin(change, on);
-    await this.over();
+    await this.untilChangeEnds();
   }
 
-  over(): Promise<number> {
+  untilChangeEnds(): Promise<number> {
     return this.until(
       () =>
         !this.world.members.layout.isChanging &&
@@ -91,7 +102,10 @@ export class ChangingCluster extends SimCluster {
     );
   }
 
-  /** Goes as far as the switch, and keeps the change from ending. `behind` does not record it. */
+  /**
+   * Runs a change up to its switched phase, and keeps it from becoming final. The node `behind`
+   * does not record the switched list.
+   */
   async switchTo(change: MemberChange, behind?: string): Promise<void> {
     this.node('n1').reconfiguration.finalSync.run = async () => ({
       blocked: 'the scene holds it up',
@@ -111,10 +125,12 @@ export class ChangingCluster extends SimCluster {
     return replica?.connected === true && replica.memberList.serves(PARTITION);
   }
 
+  /** Whether the node's disk has a record of `KEY`. */
   has(id: string): boolean {
     return this.machine(id).disk.holds(recordKey(KEY)) !== undefined;
   }
 
+  /** Restarts the node with an empty disk. */
   wipe(id: string): void {
     const machine = this.machine(id);
     machine.crash(true);
@@ -122,7 +138,7 @@ export class ChangingCluster extends SimCluster {
     machine.start();
   }
 
-  /** Writes the key to one replica. */
+  /** Writes `KEY` to one replica, as routed by the member list `placementVersion`. */
   write(id: string, placementVersion: number): Promise<ReplicaFailure | undefined> {
     const version = { wallMs: this.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
     const record = encodeRecord(KEY, { version, tombstone: false, value: KEY });
@@ -136,6 +152,9 @@ export class ChangingCluster extends SimCluster {
     });
   }
 }
+
+// In these builders, `ids` and `texts` are separated by spaces. `absent` lists the nodes that the
+// operator declares dead for the change.
 
 export function adding(ids: string, zone = ''): MemberChange {
   return {

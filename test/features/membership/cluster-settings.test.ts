@@ -1,3 +1,5 @@
+// How a starting node determines its cluster from its flags, identity file, data folder and seeds.
+
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
@@ -19,7 +21,7 @@ const configOf = (flags: object) =>
     isTerminal: false,
   });
 
-test('a certificate for a new node does not change the first member list', async () => {
+test('a certificate for a new node does not change the initial member list', async () => {
   const ca = join(folder, 'ca');
   const first = [{ id: 'n1', address: 'localhost:1', zone: 'a' }];
   await CaFolder.init(ca, 'test', first);
@@ -44,7 +46,7 @@ test('an empty node that is alone in its list waits for its seeds, unless it is 
     members: `n1=127.0.0.1:${own}`,
     seeds: `127.0.0.1:${seed}`,
   });
-  // The warning ends the wait, which would go on for ever.
+  // No seed is running, so the node would wait forever. Throwing from its warning ends the wait.
   const log = {
     ...silentLog,
     warn(_: object, message: string) {
@@ -71,32 +73,36 @@ test('a member list that cannot form cells stops only a node that relies on it',
 });
 
 test.each([
-  [3, 1],
-  [6, 2],
-])('%i nodes with and without --cells have %i cluster ids', (length, count) => {
+  // Three nodes are a single cell, which is the same as a cluster without cells.
+  { length: 3, effect: 'keeps', distinctIds: 1 },
+  { length: 6, effect: 'changes', distinctIds: 2 },
+])('--cells $effect the cluster id of $length nodes', ({ length, distinctIds }) => {
   const members = Array.from({ length }, (_, n) => `n${n}=127.0.0.1:${n + 1}`).join();
   const ids = [true, false].map((cells) =>
     computeClusterId('test', configOf({ node: 'n1', members, cells }).members, 3),
   );
-  expect(new Set(ids).size).toBe(count);
+  expect(new Set(ids).size).toBe(distinctIds);
 });
 
 test.each([
   ['with --cells', true],
   ['without --cells', false],
-])('a seed and a data folder tell an initial member to start %s', async (setting, cells) => {
-  const addresses = (await freePorts(6)).map((port) => `127.0.0.1:${port}`);
-  const members = addresses.map((address, at) => `n${at + 1}=${address}`).join();
-  const first = { node: 'n1', members, cells, data: join(folder, setting) };
-  {
-    await using seed = await startNode(first);
-    const findSecond = (flags: object) =>
-      findClusterSettings(
-        configOf({ node: 'n2', members, seeds: seed.endpoint, ...flags }),
-        silentLog,
-      );
-    await expect(findSecond({ cells: !cells })).rejects.toThrow(`n1 runs ${setting}, unlike`);
-    expect((await findSecond({ cells })).members).toEqual(configOf(first).members);
-  }
-  await expect(startNode({ ...first, cells: !cells })).rejects.toThrow(`was created ${setting}`);
-});
+])(
+  'in a cluster that was created %s, a member with the opposite setting does not start',
+  async (setting, cells) => {
+    const addresses = (await freePorts(6)).map((port) => `127.0.0.1:${port}`);
+    const members = addresses.map((address, at) => `n${at + 1}=${address}`).join();
+    const first = { node: 'n1', members, cells, data: join(folder, setting) };
+    {
+      await using seed = await startNode(first);
+      const findSecond = (flags: object) =>
+        findClusterSettings(
+          configOf({ node: 'n2', members, seeds: seed.endpoint, ...flags }),
+          silentLog,
+        );
+      await expect(findSecond({ cells: !cells })).rejects.toThrow(`n1 runs ${setting}, unlike`);
+      expect((await findSecond({ cells })).members).toEqual(configOf(first).members);
+    }
+    await expect(startNode({ ...first, cells: !cells })).rejects.toThrow(`was created ${setting}`);
+  },
+);

@@ -1,3 +1,6 @@
+// How a joining node gets its data before the switch ("copying ahead"). In each test, n2 joins the
+// single node n1. It copies in passes: the first scans n1, and later passes fetch what has changed.
+
 import { expect, test, vi } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { countPartitions } from '../../../src/core/cluster/partition-set.js';
@@ -10,27 +13,31 @@ import { adding, KEY, withChangingCluster, type ChangingCluster } from './changi
 
 const PAGE_MS = 50;
 
-/** Makes n1 send one record a page, slowly. Returns the times at which it is asked for pages. */
-async function slowPages(sim: ChangingCluster, pages: number): Promise<number[]> {
+/**
+ * Stores `pages` records on n1, and makes n1 return one record per page, after `PAGE_MS`. Returns a
+ * list that collects the time of each request for a page.
+ */
+async function slowDownPages(sim: ChangingCluster, pages: number): Promise<number[]> {
   for (let at = 0; at < pages; at++) await sim.store(['n1'], `key ${at}`, '');
   const { replica } = sim.node('n1');
   const scan = replica.scan.bind(replica);
-  const askedMs: number[] = [];
+  const requestTimesMs: number[] = [];
   replica.scan = async (request, deadlineMs) => {
-    askedMs.push(sim.wallMs);
+    requestTimesMs.push(sim.wallMs);
     await sim.sleep(PAGE_MS);
     return scan({ ...request, limit: 1 }, deadlineMs);
   };
-  return askedMs;
+  return requestTimesMs;
 }
 
-test('copying ahead rests when requests come to its source, and no longer when they end', () =>
+test('copying ahead pauses between pages only while its source is serving clients', () =>
   withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
-    const askedMs = await slowPages(sim, 100);
-    const gapMs = (): number => (askedMs.at(-1) ?? 0) - (askedMs.at(-2) ?? 0);
+    const requestTimesMs = await slowDownPages(sim, 100);
+    const gapMs = (): number => (requestTimesMs.at(-1) ?? 0) - (requestTimesMs.at(-2) ?? 0);
     const kv = await sim.connect();
     await sim.begin(adding('n2'));
-    await sim.until(() => askedMs.length > 2);
+    await sim.until(() => requestTimesMs.length > 2);
+    // Two seconds of client reads, followed by a time without any.
     for (let reads = 0; reads < 40; reads++) await kv.get('key 0').then(() => sim.sleep(50));
     expect(gapMs()).toBeGreaterThan(5 * PAGE_MS);
     await sim.sleep(2_500);
@@ -38,16 +45,16 @@ test('copying ahead rests when requests come to its source, and no longer when t
     expect(sim.list.next).toBeDefined();
   }));
 
-test('only the first pass of copying ahead scans its source, although partitions are empty', () =>
+test('only the first pass of copying ahead scans its source, even if some partitions are still empty', () =>
   withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
-    const askedMs = await slowPages(sim, 40);
+    const requestTimesMs = await slowDownPages(sim, 40);
     const { transfer } = sim.node('n2').reconfiguration;
     const copyAhead = transfer.copyAhead.bind(transfer);
     const pagesByPass: number[] = [];
     transfer.copyAhead = async (...args) => {
       const blocked = await copyAhead(...args);
       if (args[0].list.next === undefined || blocked !== undefined) return blocked;
-      pagesByPass.push(askedMs.splice(0).length);
+      pagesByPass.push(requestTimesMs.splice(0).length);
       if (pagesByPass.length === 1) await sim.store(['n1'], 'key', 'new');
       else expect(sim.has('n2')).toBe(true);
       return undefined;
@@ -57,8 +64,8 @@ test('only the first pass of copying ahead scans its source, although partitions
     expect(pagesByPass[1]).toBe(0);
   }));
 
-/** Begins to add n2 to n1, and holds up the switch and every pass of copying after the first. */
-async function afterFirstPass(sim: ChangingCluster): Promise<void> {
+/** Starts to add n2, and resolves after its first pass. Later passes and the switch are blocked. */
+async function joinUntilFirstPass(sim: ChangingCluster): Promise<void> {
   const { transfer } = sim.node('n2').reconfiguration;
   const copyAhead = transfer.copyAhead.bind(transfer);
   let isCopied = false;
@@ -72,11 +79,11 @@ async function afterFirstPass(sim: ChangingCluster): Promise<void> {
 
 const heldBy = (sim: ChangingCluster, id: string) => sim.machine(id).disk.holds(recordKey(KEY));
 
-test('a joining node is sent what is written, so that the switch finds nothing left to copy', () =>
+test('new writes are forwarded to a joining node, so that little is left to copy at the switch', () =>
   withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
     const kv = await sim.connect();
     await kv.put('key', 'before');
-    await afterFirstPass(sim);
+    await joinUntilFirstPass(sim);
     await kv.put('key', 'after');
     await sim.sleep(10);
     expect(heldBy(sim, 'n2')).toEqual(heldBy(sim, 'n1'));
@@ -89,26 +96,26 @@ test('a joining node offers its partitions to watches only once it has copied th
       countPartitions(sim.node(id).replica.changes.servedPartitions);
     await sim.begin(adding('n2'));
     expect([countServed('n1'), countServed('n2')]).toEqual([PARTITIONS, 0]);
-    await sim.over();
+    await sim.untilChangeEnds();
     expect(countServed('n2')).toBe(PARTITIONS);
   }));
 
-test('a partition stays empty until its pages come', () =>
+test('a joining node ignores a forwarded write for a partition of which it has copied nothing yet', () =>
   withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
     const kv = await sim.connect();
-    await afterFirstPass(sim);
+    await joinUntilFirstPass(sim);
     await kv.put('key', 'after');
     await sim.sleep(10);
     expect(sim.has('n2')).toBe(false);
   }));
 
-test('records for a joining node that does not answer leave most of its channel to requests', () =>
+test('writes that are forwarded to a silent joining node use at most a quarter of its channel', () =>
   withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
-    await afterFirstPass(sim);
+    await joinUntilFirstPass(sim);
     const { replica, reconfiguration } = sim.node('n1');
     const apply = vi.spyOn(reconfiguration['ports'].peerOf('n2') as Peer, 'apply');
     apply.mockReturnValue();
-    const held: GroupKeyState = {
+    const committed: GroupKeyState = {
       key: KEY,
       keyHash: hashKey(KEY, false),
       next: undefined,
@@ -116,13 +123,17 @@ test('records for a joining node that does not answer leave most of its channel 
       failure: undefined,
       winner: new Uint8Array(50),
     };
+    // Report enough committed writes to fill the whole channel.
     const { calls } = DEFAULT_CHANNEL_BOUNDS;
-    for (const send of replica.changes.listeners) send(Array.from({ length: calls }, () => held));
+    for (const send of replica.changes.listeners)
+      send(Array.from({ length: calls }, () => committed));
     expect(apply).toHaveBeenCalled();
     expect(apply.mock.calls.length).toBeLessThanOrEqual(calls / 4);
 
+    // Once n2 has responded, as many writes can be forwarded again.
     const sent = apply.mock.calls.splice(0);
     for (const [call, slot] of sent) call.onApplied(slot, { kind: 'applied' });
-    for (const send of replica.changes.listeners) send(Array.from({ length: calls }, () => held));
+    for (const send of replica.changes.listeners)
+      send(Array.from({ length: calls }, () => committed));
     expect(apply.mock.calls.length).toBe(sent.length);
   }));

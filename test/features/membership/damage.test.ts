@@ -1,3 +1,5 @@
+// Membership changes and rebuilds in a simulated cluster in which the record of `KEY` is damaged.
+
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
@@ -14,40 +16,44 @@ import {
 
 const isOfKey = (storeKey: Uint8Array) => Buffer.compare(storeKey, recordKey(KEY)) === 0;
 
-// In each case no round of the key can end the promise while the record is damaged.
+// At the switch, n1 promises a ballot for the key, and the record on n2 is damaged. A change must
+// settle that promise by a round, but in each case the round needs n2 for its majority.
 test.each([
   ['three replicas become two', 'abc', removing('n3'), 'n2'],
   ['one of two replicas is replaced', 'ab', replacing('n2', 'n3'), 'n2'],
   ['two replicas become three', 'ab', adding('n3', 'b'), 'n2'],
-])('a change ends despite a damaged record with a promise, if %s', (_, zones, change, damaged) =>
-  withChangingCluster({ zones: zones.split(''), spares: 1, antiEntropyMs: 500 }, async (sim) => {
-    const kv = await sim.connect();
-    await kv.put('key', 'value', { consistency: 'ALL' });
-    const { memberList } = sim.node(damaged).replica;
-    const learn = memberList.learn.bind(memberList);
-    memberList.learn = (later) => {
-      if (later.before === undefined) return learn(later);
-      memberList.learn = learn;
-      sim.damage(damaged, 'key');
-      const ballot = { wallMs: sim.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
-      sim.node('n1').replica.promises.raise(KEY, hashKey(KEY, false), encodeVersion(ballot));
-      return learn(later);
-    };
-    await sim.change(change);
-    await sim.until(() => !sim.world.isAbstaining());
-    expect(await kv.get('key', { consistency: 'LINEARIZABLE' })).toBe('value');
-  }),
+])(
+  'a change in which %s ends although a key with an open promise is damaged',
+  (_, zones, change, damaged) =>
+    withChangingCluster({ zones: zones.split(''), spares: 1, antiEntropyMs: 500 }, async (sim) => {
+      const kv = await sim.connect();
+      await kv.put('key', 'value', { consistency: 'ALL' });
+      const { memberList } = sim.node(damaged).replica;
+      const learn = memberList.learn.bind(memberList);
+      memberList.learn = (later) => {
+        if (later.before === undefined) return learn(later);
+        memberList.learn = learn;
+        sim.damage(damaged, 'key');
+        const ballot = { wallMs: sim.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
+        sim.node('n1').replica.promises.raise(KEY, hashKey(KEY, false), encodeVersion(ballot));
+        return learn(later);
+      };
+      await sim.change(change);
+      await sim.until(() => !sim.world.isAbstaining());
+      expect(await kv.get('key', { consistency: 'LINEARIZABLE' })).toBe('value');
+    }),
 );
 
-const onTwo = (scene: (sim: ChangingCluster) => Promise<void>) =>
+/** Runs a scene on the nodes n1 and n2, which both store the key. */
+const withTwoReplicas = (scene: (sim: ChangingCluster) => Promise<void>) =>
   withChangingCluster({ zones: ['a', 'b'], spares: 0, antiEntropyMs: 500 }, async (sim) => {
     await sim.store(['n1', 'n2'], 'key', 'value');
     await scene(sim);
   });
 
-describe('a replica that will be the only one', () => {
+describe('a replica that a change leaves as the only one', () => {
   test('first finds and repairs a damaged record', () =>
-    onTwo(async (sim) => {
+    withTwoReplicas(async (sim) => {
       sim.machine('n1').disk.flipBit(isOfKey);
       await sim.change(removing('n2'));
       expect([...sim.world.damagedKeys()]).toEqual([]);
@@ -55,7 +61,7 @@ describe('a replica that will be the only one', () => {
     }));
 
   test('first gets back a record that its disk has lost', () =>
-    onTwo(async (sim) => {
+    withTwoReplicas(async (sim) => {
       const { disk } = sim.machine('n1');
       const contents = disk.backup();
       contents.delete(Buffer.from(recordKey(KEY)).toString('latin1'));
@@ -65,7 +71,7 @@ describe('a replica that will be the only one', () => {
     }));
 
   test('holds up the switch if it cannot read its disk, so that the change can be aborted', () =>
-    onTwo(async (sim) => {
+    withTwoReplicas(async (sim) => {
       const { disk } = sim.machine('n1');
       const getMany = disk.getMany.bind(disk);
       disk.getMany = (keys, user) =>
@@ -77,7 +83,10 @@ describe('a replica that will be the only one', () => {
     }));
 });
 
-/** Waits until `waiting` names the way out, and takes it on n1. */
+/**
+ * Expects that the node `waiting` advises `--accept-loss`, and then accepts the loss on n1. Returns
+ * for each damaged record whether it was replaced with an intact copy.
+ */
 async function acceptLoss(sim: ChangingCluster, waiting: string): Promise<boolean[]> {
   await sim.sleep(10_000);
   expect(sim.node(waiting).reconfiguration.report().waitReason).toContain('--accept-loss');
@@ -99,7 +108,7 @@ describe('damage that cannot be repaired', () => {
       sim.damage('n1', 'key');
       await sim.begin(replacing('n3', 'n4', 'n3'));
       expect(await acceptLoss(sim, 'n1')).toEqual([true]);
-      await sim.over();
+      await sim.untilChangeEnds();
       expect(sim.has('n4')).toBe(true);
     }));
 
@@ -113,7 +122,7 @@ describe('damage that cannot be repaired', () => {
       expect(sim.has('n3')).toBe(true);
     }));
 
-  test('holds up no comparison of other nodes while a rebuild waits for it', () =>
+  test('does not block anti-entropy between other nodes while it holds up a rebuild', () =>
     withChangingCluster({ spares: 0, antiEntropyMs: 500 }, async (sim) => {
       await sim.store(['n1', 'n2', 'n3'], 'key', 'value');
       sim.machine('n1').disk.flipBit(isOfKey);
@@ -132,7 +141,7 @@ describe('damage that cannot be repaired', () => {
       sim.machine('n1').disk.flipBit(isOfKey);
       await sim.begin(adding('n2'));
       expect(await acceptLoss(sim, 'n1')).toEqual([false]);
-      await sim.over();
+      await sim.untilChangeEnds();
       const kv = await sim.connect();
       await kv.put('key', 'again');
       expect(await kv.get('key')).toBe('again');

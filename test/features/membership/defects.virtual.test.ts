@@ -1,3 +1,6 @@
+// changes.test.ts shows that the scene of each rule in rules.ts passes. This file shows that the
+// scene really tests its rule: it must fail once a defect that breaks the rule is planted.
+
 import { expect, test } from 'vitest';
 import { letDefectPassAssertions } from '../../support/assertions.js';
 import { withChangingCluster } from './changing-cluster.js';
@@ -7,9 +10,13 @@ const DEFECTS = RULES.flatMap((rule) =>
   Object.entries(rule.defects).map(([name, defect]) => ({ name, defect, rule })),
 );
 
-test.each(DEFECTS)('the defect $name of member changes is caught', async ({ rule, defect }) => {
-  letDefectPassAssertions();
-  await expect(withChangingCluster(rule, rule.scene, defect)).rejects.toMatchObject({
-    name: 'AssertionError',
-  });
-});
+test.each(DEFECTS)(
+  'with the planted defect $name, the scene of its rule fails',
+  async ({ rule, defect }) => {
+    // The scene must catch the defect itself, without help from the assertions in the product.
+    letDefectPassAssertions();
+    await expect(withChangingCluster(rule, rule.scene, defect)).rejects.toMatchObject({
+      name: 'AssertionError',
+    });
+  },
+);

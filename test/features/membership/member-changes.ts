@@ -6,12 +6,14 @@ import { createStream, type Stream } from '../../sim/world/seed.js';
 import type { World } from '../../sim/world/world.js';
 import { isFragile } from './member-watch.js';
 
-const STEP_MS = 250;
-const ASK_MS = 1_500;
+/** The mean time between two requests for a change. */
+const MEAN_PAUSE_MS = 250;
+const REQUEST_TIMEOUT_MS = 1_500;
 
 /**
- * Careless operators, at work until the faults end. They ask any node for any change, several at
- * once. Some declare nodes dead that are alive, and some nodes die while they propose.
+ * Simulates careless operators until the simulation's faults end. They ask random nodes for random
+ * membership changes, several at once. Some declare live nodes dead, and some nodes crash while
+ * they propose a change. `counts` receives the number of changes of each kind that took effect.
  */
 export async function operateMembers(world: World, counts: Record<string, number>): Promise<void> {
   const { kernel, shape, members } = world;
@@ -21,9 +23,9 @@ export async function operateMembers(world: World, counts: Record<string, number
   let version = 1;
   let size = shape.nodes;
   while (kernel.nowMs < endMs) {
-    do ask(world, stream, declaresDead);
+    do requestRandomChange(world, stream, declaresDead);
     while (stream.chance(0.2));
-    await kernel.sleep(Math.min(stream.exponential(STEP_MS), endMs - kernel.nowMs));
+    await kernel.sleep(Math.min(stream.exponential(MEAN_PAUSE_MS), endMs - kernel.nowMs));
     if (members.layout.placement.version === version) continue;
     ({ version } = members.layout.placement);
     const name = nameChange(size, members.layout);
@@ -32,32 +34,38 @@ export async function operateMembers(world: World, counts: Record<string, number
   }
 }
 
+/** Names a change for `counts`. A change of three or more members counts as that of a cell. */
 function nameChange(formerSize: number, { list }: Layout): string {
   const growth = list.members.length - formerSize;
   if (Math.abs(growth) < 3) return 'member-change';
   return growth > 0 ? 'cell-added' : 'cell-removed';
 }
 
-function ask(world: World, stream: Stream, declaresDead: boolean): void {
+/**
+ * Asks a random node for a random change. If the cluster is not finalized, finalizes it instead.
+ */
+function requestRandomChange(world: World, stream: Stream, declaresDead: boolean): void {
   const { members } = world;
   const machine = stream.pick(members.nodes);
   const { node, clock, process } = machine;
   if (node === undefined) return;
-  const deadlineMs = clock.monotonicMs() + ASK_MS;
+  const deadlineMs = clock.monotonicMs() + REQUEST_TIMEOUT_MS;
   if (!node.replica.features.report.final.includes(MEMBER_LIST_FEATURE)) {
     node.finalizer.finalize([], deadlineMs).catch(messageOrRethrow);
     return;
   }
-  const isSound = world.nodeLosingData === undefined && !world.isAbstaining() && members.isWhole;
+  // Changes that leave no spare copy are safe only while no node has lost or damaged data.
+  const isDataIntact =
+    world.nodeLosingData === undefined && !world.isAbstaining() && members.isWhole;
   const { list, isChanging } = members.layout;
-  const mayDeclare = declaresDead && isSound && list.absent.length === 0;
+  const mayDeclare = declaresDead && isDataIntact && list.absent.length === 0;
   const absent = mayDeclare && stream.chance(0.4) ? [stream.pick(members.nodes).id] : [];
   const change = isChanging
-    ? duringChange(list, stream, absent)
+    ? drawDuringChange(list, stream, absent)
     : (drawCellChange(world, stream, absent) ?? drawChange(world, stream, absent));
   try {
     const wanted = planMemberChange(members.layout, change, '');
-    if (wanted === undefined || (isFragile(wanted) && !isSound)) return;
+    if (wanted === undefined || (isFragile(wanted) && !isDataIntact)) return;
     if (isFragile(wanted)) members.fragileAfter = wanted.version;
   } catch (error) {
     messageOrRethrow(error);
@@ -65,6 +73,7 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
   }
   process?.say(`is asked for ${JSON.stringify(change)}`);
   node.members.begin(change, deadlineMs).catch(messageOrRethrow);
+  // Sometimes the node restarts in the middle of its proposal.
   if (!stream.chance(0.05)) return;
   process?.afterEvents(1 + stream.below(60), () => {
     machine.crash(false);
@@ -72,7 +81,8 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
   });
 }
 
-function duringChange(list: MemberList, stream: Stream, absent: string[]): MemberChange {
+/** Aborts the current change, or requests one that changes nothing but may declare nodes dead. */
+function drawDuringChange(list: MemberList, stream: Stream, absent: string[]): MemberChange {
   if (stream.chance(0.08)) return { kind: 'abort', absent: [] };
   return { kind: 'replication', replication: (list.next ?? list).replication, absent };
 }

@@ -19,17 +19,22 @@ import type { SimNode } from '../../sim/world/node.js';
 import type { World } from '../../sim/world/world.js';
 import type { Law } from '../../sim/check/laws.js';
 
-/** Follows the member lists on all disks of a simulation, and checks the laws of member changes. */
+/**
+ * Follows the member lists that the nodes of a simulation write to their disks, and checks the laws
+ * of membership changes. In a stored list, `places` is the node's state of each partition.
+ */
 export class MemberWatch {
-  /** The first members, and then the spare machines. */
+  /** The initial members, and then the spare machines. */
   readonly machines: readonly Member[];
   readonly clusterId: string;
   /** The newest list that any node has recorded. */
   layout: Layout;
   hasDeclaredDead = false;
-  /** A change that leaves no replica to spare may have been proposed after this list. */
+  /** The highest list version for which a fragile change was requested. See {@link isFragile}. */
   fragileAfter = 0;
+  /** The JSON of the list with each version, which all nodes must agree on. */
   readonly #chosen = new Map<number, string>();
+  /** The last list that each node has stored. */
   readonly #stored = new Map<string, StoredList>();
 
   constructor(private readonly world: World) {
@@ -52,7 +57,10 @@ export class MemberWatch {
     return this.world.nodes.filter(({ id }) => this.layout.has(id));
   }
 
-  /** Whether all nodes have the newest list, and all of its partitions. */
+  /**
+   * Whether no node lacks a partition or the newest list. During a change, the previous list will
+   * do.
+   */
   get isWhole(): boolean {
     return (
       !this.hasChanged ||
@@ -65,7 +73,9 @@ export class MemberWatch {
     );
   }
 
-  /** Only the loss of one copy at a time is promised to be survived. */
+  /**
+   * Whether the simulation may wipe a disk now. The cluster survives only one lost copy at a time.
+   */
   get mayLoseData(): boolean {
     if (this.world.shape.spares === 0) return true;
     const { list } = this.layout;
@@ -103,27 +113,30 @@ export class MemberWatch {
       .map(({ id, zone }) => ({ node: id, zone }));
   }
 
+  /** Whether the node is no longer a replica of the key, and so may delete it. */
   hasGivenUp(node: string, key: Uint8Array): boolean {
     return this.#stored.get(node)?.places[this.partitionOf(key)] === 'none';
   }
 
+  /** Called for every entry that a node writes to its disk. */
   onStored(node: string, storeKey: Uint8Array, value: Uint8Array | undefined): void {
     if (value === undefined || compareKeys(storeKey, MEMBER_LIST_KEY) !== 0) return;
     const stored = JSON.parse(String(unseal(storeKey, value))) as StoredList;
     const { list } = stored;
     const text = JSON.stringify(list);
     if ((this.#chosen.get(list.version) ?? text) !== text)
-      this.#broken('one-member-list', `${node} has another list ${list.version}`);
+      this.#reportBroken('one-member-list', `${node} has another list ${list.version}`);
     this.#chosen.set(list.version, text);
     this.#stored.set(node, stored);
     this.hasDeclaredDead ||= list.absent.length + list.lost.length > 0;
-    if (list.version > this.layout.list.version) this.#goBy(list);
+    if (list.version > this.layout.list.version) this.#adoptNewestList(list);
     if (list.lost.length === 0) this.#checkMajorities();
   }
 
+  /** Waits until no change or vote is in progress. Running out of time breaks a law. */
   async untilOver(withinMs: number): Promise<void> {
     const { kernel } = this.world;
-    const isCalm = ({ node }: SimNode): boolean => {
+    const isSettled = ({ node }: SimNode): boolean => {
       const own = node?.replica.memberList;
       return (
         own?.layout.list.version === this.layout.list.version &&
@@ -132,14 +145,14 @@ export class MemberWatch {
       );
     };
     const endMs = kernel.nowMs + withinMs;
-    while (this.layout.isChanging || !this.nodes.every(isCalm)) {
+    while (this.layout.isChanging || !this.nodes.every(isSettled)) {
       if (kernel.nowMs > endMs) {
         const { list } = this.layout;
         const each = this.nodes.map(
           ({ id, node }) =>
             `${id} at ${node?.members.status().listVersion}: ${node?.reconfiguration.report().waitReason}`,
         );
-        this.#broken(
+        this.#reportBroken(
           'member-change-ends',
           `list ${list.version} (${describeChange(list)}): ${each.join('; ')}`,
         );
@@ -149,10 +162,11 @@ export class MemberWatch {
     }
   }
 
-  #goBy(list: MemberList): void {
+  #adoptNewestList(list: MemberList): void {
     this.layout = new Layout(list);
     const { members, replication } = list;
-    // First members keep their outdated flags, unless these name no other replica.
+    // `seeded` is what a node learns from its seeds at its next start. Initial members learn
+    // nothing, and so start with outdated flags, unless those flags name no other replica.
     for (const node of this.world.nodes) {
       const isFirst = node.host < this.world.shape.nodes && this.layout.has(node.id);
       if (isFirst && !isFragile(createInitialList(this.world.shape))) node.seeded = {};
@@ -161,25 +175,29 @@ export class MemberWatch {
     }
   }
 
-  /** A request needs a majority that answers. The old and the new replicas never both have one. */
+  /**
+   * A request needs a majority of replicas that serve it. For a moving partition, the former and
+   * the new replicas must never both have such a majority.
+   */
   #checkMajorities(): void {
     const { layout } = this;
     const both = EVERY_PARTITION.find((partition) => {
       if (!layout.isMoving(partition)) return false;
-      const isClosed = (id: string): boolean =>
+      const hasSwitched = (id: string): boolean =>
         this.#stored.get(id)?.list.moved[partition] === layout.list.moved[partition];
       const holds = (id: string): boolean => this.#stored.get(id)?.places[partition] === 'held';
       return (
         isMajority(
           layout.formerReplicasOf(partition),
-          (id) => holds(id) && !isClosed(id) && id !== this.world.nodeLosingData?.id,
-        ) && isMajority(layout.replicasOf(partition), (id) => holds(id) && isClosed(id))
+          (id) => holds(id) && !hasSwitched(id) && id !== this.world.nodeLosingData?.id,
+        ) && isMajority(layout.replicasOf(partition), (id) => holds(id) && hasSwitched(id))
       );
     });
-    if (both !== undefined) this.#broken('one-majority', `partition ${both} has two majorities`);
+    if (both !== undefined)
+      this.#reportBroken('one-majority', `partition ${both} has two majorities`);
   }
 
-  #broken(law: Law, problem: string): void {
+  #reportBroken(law: Law, problem: string): void {
     if (!this.world.broken.some((known) => known.law === law))
       this.world.broken.push({ law, key: '', problem, entries: [] });
   }

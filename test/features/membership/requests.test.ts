@@ -1,3 +1,6 @@
+// Single steps of membership changes. Each test starts a simulated cluster, and replaces some of a
+// node's methods to reach a case that a whole change rarely produces.
+
 import { describe, expect, test, vi } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import { Layout } from '../../../src/core/members/layout.js';
@@ -26,14 +29,17 @@ import {
 } from './changing-cluster.js';
 
 const ONE_AND_A_SPARE = { zones: ['a'], spares: 1 };
-const THREE = { spares: 0 };
+const THREE_NODES = { spares: 0 };
 const HELD_UP = { blocked: 'the test holds it up' };
 
 const peerOn = (sim: ChangingCluster, on: string, id: string) =>
   sim.node(on).connections.introduced.get(id) as IntroducedPeer;
 
-/** The layout after n4 has replaced n3, under the placement version that the nodes still use. */
-function imagineSwitch(sim: ChangingCluster): Layout {
+/**
+ * Builds the layout that the cluster would have after switching from n3 to n4, without changing the
+ * cluster. It keeps placement version 1, so that the nodes accept the calls that it routes.
+ */
+function buildSwitchedLayout(sim: ChangingCluster): Layout {
   const planned = planMemberChange(new Layout(sim.list), replacing('n3', 'n4'), '');
   const switched = new Layout(advanceChange(planned as MemberList));
   Object.assign(switched.placement, { version: 1 });
@@ -42,7 +48,7 @@ function imagineSwitch(sim: ChangingCluster): Layout {
 
 describe('a request for a change', () => {
   test('as a dry run returns the plan and changes nothing', () =>
-    withChangingCluster(THREE, async (sim) => {
+    withChangingCluster(THREE_NODES, async (sim) => {
       const { members } = sim.node('n1');
       expect(await members.request(removing('n3'), sim.deadlineOn('n1'), true)).toMatchObject({
         listVersion: 2,
@@ -65,22 +71,24 @@ describe('a request for a change', () => {
     }));
 
   test.each([
-    ['', 'only once the cluster is finalized', 'changed. Run'],
-    ['n2', 'the release on n2 does not support', 'Upgrade n2 first'],
-  ])('before finalization names the outdated nodes: "%s"', (old, message, advice) =>
-    withChangingCluster(THREE, async (sim) => {
-      const { features } = sim.node('n1').replica;
-      Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
-      features.featuresSupportedBy = (id) => (id === old ? [] : undefined);
-      await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
-        code: 'NOT_SUPPORTED',
-        message: expect.stringContaining(message),
-        advice: expect.stringContaining(advice),
-      });
-    }),
+    { old: '', message: 'only once the cluster is finalized', advice: 'changed. Run' },
+    { old: 'n2', message: 'the release on n2 does not support', advice: 'Upgrade n2 first' },
+  ])(
+    'is refused before the upgrade is finalized, with the message $message',
+    ({ old, message, advice }) =>
+      withChangingCluster(THREE_NODES, async (sim) => {
+        const { features } = sim.node('n1').replica;
+        Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
+        features.featuresSupportedBy = (id) => (id === old ? [] : undefined);
+        await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
+          code: 'NOT_SUPPORTED',
+          message: expect.stringContaining(message),
+          advice: expect.stringContaining(advice),
+        });
+      }),
   );
 
-  test('says why a node cannot take part', () =>
+  test('is refused with the reason if one of its nodes cannot take part', () =>
     withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
       await expect(sim.begin(adding('n2'), 'n2')).rejects.toThrow('n2: it is not a member');
       await expect(sim.begin(adding('n9'))).rejects.toThrow('n9 has not announced itself');
@@ -105,6 +113,7 @@ describe('a request for a change', () => {
         sync.mockResolvedValue(answer);
         await expect(sim.begin(adding('n2'))).rejects.toThrow(`n2 cannot join: ${reason}`);
       }
+      // A joining node gets the zone that it reports, unless the operator gives one.
       sync.mockResolvedValue({ ...reply, report: { ...report, zone: 'certified' } });
       for (const zone of ['', 'given']) {
         const { planned } = await sim.node('n1').members.begin(adding('n2', zone), Infinity, true);
@@ -122,7 +131,7 @@ describe('a request for a change', () => {
     }));
 
   test('that wins no ballot is repeated, and ends before its deadline with an unknown outcome', () =>
-    withChangingCluster(THREE, async (sim) => {
+    withChangingCluster(THREE_NODES, async (sim) => {
       const propose = vi
         .spyOn(sim.node('n1').reconfiguration.ballots, 'propose')
         .mockResolvedValue();
@@ -132,10 +141,12 @@ describe('a request for a change', () => {
         outcome: 'unknown',
       });
       expect(sim.deadlineOn('n1', 0)).toBeLessThan(deadlineMs);
-      expect(propose.mock.calls.length / 50).toBeCloseTo(1, 0);
+      // The request has 5 seconds, and pauses for about 100 ms after each ballot.
+      const expectedBallots = 5_000 / 100;
+      expect(propose.mock.calls.length / expectedBallots).toBeCloseTo(1, 0);
     }));
 
-  test('to remove a dead node during another change must be made again', () =>
+  test('that removes a dead node during another change must be repeated later', () =>
     withChangingCluster({}, async (sim) => {
       sim.machine('n3').crash(false);
       await sim.begin(adding('n4'));
@@ -148,7 +159,7 @@ describe('a request for a change', () => {
 
 describe('a node', () => {
   test('logs each list, and closes its connection to a member that has left', () =>
-    withChangingCluster(THREE, async (sim) => {
+    withChangingCluster(THREE_NODES, async (sim) => {
       const { reconfiguration, connections, members } = sim.node('n1');
       const log = recordLog();
       Object.assign(reconfiguration.ports, { log });
@@ -175,7 +186,7 @@ describe('a node', () => {
       );
     }));
 
-  test('reports its records, and what keeps it from the switch', () =>
+  test('reports its record counts, and why it is not ready for the switch', () =>
     withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
       await sim.store(['n1'], 'key', '');
       sim.node('n1').reconfiguration.transfer.copyAhead = async () => HELD_UP;
@@ -188,21 +199,24 @@ describe('a node', () => {
         waitReason: HELD_UP.blocked,
       });
       expect(reconfiguration.report()).toMatchObject({ held: 0, copied: 1 });
-      const reportWith = (owner: object, name: string, value: unknown): string => {
+      // Adds one more problem to n2, and returns the reason that its status then shows.
+      const reasonAfterSetting = (owner: object, name: string, value: unknown): string => {
         Object.defineProperty(owner, name, { value });
         return members.status().obstacle;
       };
-      expect(reportWith(replica, 'isFull', true)).toBe('');
-      expect(reportWith(replica.trees, 'ready', false)).toContain('hash trees');
-      expect(reportWith(replica, 'problem', 'bad disk')).toBe('bad disk');
-      expect(reportWith(reconfiguration.ports, 'isQuarantined', () => true)).toContain('clock');
+      expect(reasonAfterSetting(replica, 'isFull', true)).toBe('');
+      expect(reasonAfterSetting(replica.trees, 'ready', false)).toContain('hash trees');
+      expect(reasonAfterSetting(replica, 'problem', 'bad disk')).toBe('bad disk');
+      expect(reasonAfterSetting(reconfiguration.ports, 'isQuarantined', () => true)).toContain(
+        'clock',
+      );
       reconfiguration.restart();
       expect(members.status().obstacle).toContain('too full');
-      expect(reportWith(replica, 'corruptKeys', [{}])).toContain('damaged');
+      expect(reasonAfterSetting(replica, 'corruptKeys', [{}])).toContain('damaged');
     }));
 
-  test('logs a step that keeps failing once, and retries it', () =>
-    withChangingCluster(THREE, async (sim) => {
+  test('retries a step that keeps failing, and logs the failure only once', () =>
+    withChangingCluster(THREE_NODES, async (sim) => {
       const { ports, finalSync } = sim.node('n1').reconfiguration;
       const log = recordLog();
       Object.assign(ports, { log });
@@ -212,10 +226,10 @@ describe('a node', () => {
       expect(log.lines.filter((line) => line.startsWith('task.failed'))).toHaveLength(1);
     }));
 
-  test('names only the former replicas that it has not compared yet', () =>
+  test('in its final sync waits only for the former replicas that it has not compared yet', () =>
     withChangingCluster({}, async (sim) => {
       const { exchange, finalSync, ports } = sim.node('n1').reconfiguration;
-      const switched = imagineSwitch(sim);
+      const switched = buildSwitchedLayout(sim);
       const reports = await exchange.collectReports(ports.replica.memberList.layout, ['n2']);
       exchange.collectReports = async () => reports;
       const { signal } = new AbortController();
@@ -223,6 +237,7 @@ describe('a node', () => {
       expect(await finalSync.run(switched, signal)).toEqual({ blocked });
       peerOn(sim, 'n1', 'n2').callRpc = async () => refused('UNAVAILABLE', 'down');
       expect(await finalSync.run(switched, signal)).toEqual({ blocked });
+      // A new signal starts a new final sync, which must compare n2 again.
       expect((await finalSync.run(switched, new AbortController().signal))?.blocked).toContain(
         'n2, n3',
       );
@@ -241,7 +256,7 @@ describe('a node', () => {
     }));
 
   test('takes neither a list nor a ballot from another cluster', () =>
-    withChangingCluster(THREE, async (sim) => {
+    withChangingCluster(THREE_NODES, async (sim) => {
       const { replica } = sim.node('n1');
       for (const clusterIdentity of ['other', '']) {
         const request = {
@@ -279,7 +294,7 @@ describe('a node', () => {
     }));
 
   test('announces finalized features to its peers, and refuses those that are too old', () =>
-    withChangingCluster(THREE, async (sim) => {
+    withChangingCluster(THREE_NODES, async (sim) => {
       const { features } = sim.node('n1').replica;
       const tooOld = refused('NOT_SUPPORTED', 'too old');
       const announce = vi.spyOn(peerOn(sim, 'n1', 'n2'), 'announce');
@@ -289,12 +304,12 @@ describe('a node', () => {
       expect([announce.mock.calls, refuse.mock.calls]).toEqual([[[]], [[tooOld]]]);
     }));
 
-  test('that one member takes for a copy keeps serving while a majority accepts it', () =>
-    withChangingCluster(THREE, async (sim) => {
-      const heeded: string[] = [];
-      around(Bootstrap, 'onRefused', (_, [id]) => void heeded.push(id));
+  test('that is refused as a duplicate reacts only once a majority of the members refuses it', () =>
+    withChangingCluster(THREE_NODES, async (sim) => {
+      const reactedTo: string[] = [];
+      around(Bootstrap, 'onRefused', (_, [id]) => void reactedTo.push(id));
       for (const id of ['n2', 'n3']) peerOn(sim, 'n1', id).refuse(refused('LOCKED', 'a copy'));
-      expect(heeded).toEqual(['n3']);
+      expect(reactedTo).toEqual(['n3']);
     }));
 
   test('that has no member list yet deletes nothing', () =>
@@ -312,8 +327,8 @@ describe('a node', () => {
     }));
 });
 
-test('a peer that turns out to be behind is sent the list, once', () =>
-  withChangingCluster(THREE, async (sim) => {
+test('a peer that turns out to have an older member list is sent the current list, only once', () =>
+  withChangingCluster(THREE_NODES, async (sim) => {
     const { reconfiguration } = sim.node('n1');
     const { raw } = peerOn(sim, 'n1', 'n2');
     const behind = {
@@ -346,7 +361,7 @@ test('copying ahead is repeated until a pass is no longer clearly shorter than t
   }));
 
 test('a node does not rejoin until its cluster identity and its index are on disk', () =>
-  withChangingCluster(THREE, async (sim) => {
+  withChangingCluster(THREE_NODES, async (sim) => {
     const { reconfiguration, replica } = sim.node('n1');
     const rejoin = () => reconfiguration.rejoin(new AbortController().signal);
     vi.spyOn(reconfiguration.ballots, 'findNewest').mockResolvedValue(undefined);
@@ -363,29 +378,30 @@ test('a node does not rejoin until its cluster identity and its index are on dis
     ]);
   }));
 
-test.each([true, false])(
-  'the final sync settles a refused copy unless it has arrived: %s',
-  (hasArrived) =>
-    withChangingCluster(THREE, async (sim) => {
-      const { finalSync, exchange, ports } = sim.node('n1').reconfiguration;
-      const { replica } = ports;
-      await sim.store(['n3'], 'key', 'value');
-      const reports = await exchange.collectReports(replica.memberList.layout);
-      exchange.collectReports = async () => reports;
-      const apply = replica.apply.bind(replica);
-      replica.apply = (call, slot) => {
-        const { key, keyHash, record, deadlineMs } = call;
-        const onApplied = () => call.onApplied(slot, refused('REFUSED', 'below a promise'));
-        if (hasArrived)
-          apply(
-            buildCopyCall(key, keyHash, record, { deadlineMs, placementVersion: 1, onApplied }),
-            slot,
-          );
-        else queueMicrotask(onApplied);
-      };
-      const settled: Uint8Array[] = [];
-      Object.assign(ports, { settle: async (key: Uint8Array) => void settled.push(key) });
-      const obstacle = await finalSync.run(imagineSwitch(sim), new AbortController().signal);
-      expect([obstacle === undefined, settled]).toEqual([hasArrived, hasArrived ? [] : [KEY]]);
-    }),
+test.each([
+  ['does not settle a key whose refused copy has arrived meanwhile', true],
+  ['settles a key whose copy was refused because of a promise', false],
+])('the final sync %s', (_, hasArrived) =>
+  withChangingCluster(THREE_NODES, async (sim) => {
+    const { finalSync, exchange, ports } = sim.node('n1').reconfiguration;
+    const { replica } = ports;
+    await sim.store(['n3'], 'key', 'value');
+    const reports = await exchange.collectReports(replica.memberList.layout);
+    exchange.collectReports = async () => reports;
+    const apply = replica.apply.bind(replica);
+    replica.apply = (call, slot) => {
+      const { key, keyHash, record, deadlineMs } = call;
+      const onApplied = () => call.onApplied(slot, refused('REFUSED', 'below a promise'));
+      if (hasArrived)
+        apply(
+          buildCopyCall(key, keyHash, record, { deadlineMs, placementVersion: 1, onApplied }),
+          slot,
+        );
+      else queueMicrotask(onApplied);
+    };
+    const settled: Uint8Array[] = [];
+    Object.assign(ports, { settle: async (key: Uint8Array) => void settled.push(key) });
+    const blocked = await finalSync.run(buildSwitchedLayout(sim), new AbortController().signal);
+    expect([blocked === undefined, settled]).toEqual([hasArrived, hasArrived ? [] : [KEY]]);
+  }),
 );

@@ -1,3 +1,9 @@
+// The safety rules of membership changes. changes.test.ts checks that each rule's scene passes, and
+// defects.virtual.test.ts that it fails with each planted defect.
+//
+// A change creates three member lists. In a new cluster, whose list has version 1, these are
+// version 2 (planned), 3 (switched) and 4 (final). A *source* is a node that data is copied from.
+
 import { expect } from 'vitest';
 import { maxVersionAt } from '../../../src/core/clocks/hlc.js';
 import { ballotAbove } from '../../../src/core/cluster/votes.js';
@@ -24,32 +30,41 @@ import {
   type Setting,
 } from './changing-cluster.js';
 
-/** A rule of member changes, a scene that depends on it, and deliberate defects that break it. */
+/** A rule, with the cluster setting and scene that test it, and planted defects that break it. */
 interface Rule extends Setting {
+  /** The rule as a sentence, which is the name of its test. */
   readonly says: string;
   readonly scene: (sim: ChangingCluster) => Promise<void>;
   readonly defects: Readonly<Record<string, Patch>>;
 }
 
-const MOVED = { code: 'PLACEMENT_CHANGED' };
+const WRONG_PLACEMENT = { code: 'PLACEMENT_CHANGED' };
 const BALLOT = ballotAbove('', new Uint8Array(8));
 
-const reads =
-  (bend: (progress: SourceProgress) => Partial<SourceProgress>): Patch =>
+/** A defect that distorts the facts from which a node decides that it has copied enough. */
+const distortProgress =
+  (distort: (progress: SourceProgress) => Partial<SourceProgress>): Patch =>
   ({ reconfiguration }) => {
-    reconfiguration.transfer.isFilled = (progress) => isFilled({ ...progress, ...bend(progress) });
+    reconfiguration.transfer.isFilled = (progress) =>
+      isFilled({ ...progress, ...distort(progress) });
   };
-const skips = (skipped: string): Patch =>
-  reads(({ hasCopiedFrom }) => ({ hasCopiedFrom: (id) => id === skipped || hasCopiedFrom(id) }));
-const checks =
-  (bend: (version: number, use: PartitionUse, own: number) => [number, PartitionUse]): Patch =>
+/** A defect that makes a node believe that it has already copied from this source. */
+const skipSource = (skipped: string): Patch =>
+  distortProgress(({ hasCopiedFrom }) => ({
+    hasCopiedFrom: (id) => id === skipped || hasCopiedFrom(id),
+  }));
+/** A defect that distorts the list version or the kind of use by which a call is checked. */
+const distortPlacementCheck =
+  (distort: (version: number, use: PartitionUse, own: number) => [number, PartitionUse]): Patch =>
   ({ replica: { placementGate, memberList } }) => {
     const check = placementGate.check.bind(placementGate);
     placementGate.check = (partition, version, use) =>
-      check(partition, ...bend(version, use, memberList.layout.list.version));
+      check(partition, ...distort(version, use, memberList.layout.list.version));
   };
-const servesLater = checks((version, use, own) => [Math.min(version, own), use]);
-const checksNothing: Patch = ({ members, reconfiguration, replica }) => {
+/** A defect that serves calls which were routed by a later list than the replica has. */
+const serveLaterLists = distortPlacementCheck((version, use, own) => [Math.min(version, own), use]);
+/** A defect that proposes a change without validating it. */
+const skipValidation: Patch = ({ members, reconfiguration, replica }) => {
   members.begin = async () => {
     const { layout } = replica.memberList;
     await reconfiguration.ballots.propose(layout, planned(layout.list, 3));
@@ -65,9 +80,9 @@ export const RULES: readonly Rule[] = [
       expect(sim.serves('n4')).toBe(false);
     },
     defects: {
-      'leaving-not-source': skips('n3'),
+      'leaving-not-source': skipSource('n3'),
       'open-source'(node) {
-        servesLater(node);
+        serveLaterLists(node);
         const { exchange } = node.reconfiguration;
         const collectReports = exchange.collectReports.bind(exchange);
         const partitionStates = EVERY_PARTITION.map((): PartitionState => 'held');
@@ -88,7 +103,7 @@ export const RULES: readonly Rule[] = [
       await sim.switchTo(replacing('n3', 'n4', 'n3'), 'n2');
       expect(sim.serves('n4')).toBe(false);
     },
-    defects: { 'one-source': skips('n3') },
+    defects: { 'one-source': skipSource('n3') },
   },
   {
     says: 'a joining replica waits for the replica of its own zone',
@@ -98,7 +113,7 @@ export const RULES: readonly Rule[] = [
       expect(sim.serves('n4')).toBe(false);
     },
     defects: {
-      'no-zone-rule': reads(({ layout }) => ({
+      'no-zone-rule': distortProgress(({ layout }) => ({
         layout: new Layout({
           ...layout.list,
           members: layout.list.members.map((member) => ({ ...member, zone: '' })),
@@ -107,7 +122,7 @@ export const RULES: readonly Rule[] = [
     },
   },
   {
-    says: 'a joining replica takes over promises',
+    says: 'a joining replica takes over the Paxos promises of the former replicas',
     async scene(sim) {
       const ballot = encodeVersion(maxVersionAt(sim.wallMs));
       for (const id of ['n2', 'n3'])
@@ -129,7 +144,7 @@ export const RULES: readonly Rule[] = [
     says: 'a write that waits for its group commit is refused if the switch is recorded first',
     async scene(sim) {
       void sim.node('n1').replica.memberList.learn(advanceChange(planned(sim.list, 2)));
-      expect(await sim.write('n1', 1)).toMatchObject(MOVED);
+      expect(await sim.write('n1', 1)).toMatchObject(WRONG_PLACEMENT);
     },
     defects: {
       'no-rejudge'({ replica }) {
@@ -140,29 +155,35 @@ export const RULES: readonly Rule[] = [
   {
     says: 'a replica refuses a list that it does not know yet',
     async scene(sim) {
-      expect(await sim.write('n1', 3)).toMatchObject(MOVED);
+      expect(await sim.write('n1', 3)).toMatchObject(WRONG_PLACEMENT);
     },
-    defects: { 'serves-later': servesLater },
+    defects: { 'serves-later': serveLaterLists },
   },
   {
-    says: 'a horizon that began by the old replicas does not move after the change',
+    says: 'after a change, a replica promises no horizon that was requested under the old list',
     async scene(sim) {
       await sim.change(replacing('n3', 'n4'));
-      expect(await askHorizon(sim, 1)).toMatchObject(MOVED);
-      expect(await askHorizon(sim, 3)).toMatchObject({ kind: 'reply' });
+      expect(await requestHorizon(sim, 1)).toMatchObject(WRONG_PLACEMENT);
+      expect(await requestHorizon(sim, 3)).toMatchObject({ kind: 'reply' });
     },
     defects: {
-      'horizon-any-list': checks((version, use, own) => [use === 'horizon' ? own : version, use]),
+      'horizon-any-list': distortPlacementCheck((version, use, own) => [
+        use === 'horizon' ? own : version,
+        use,
+      ]),
     },
   },
   {
-    says: 'no horizon moves between the switch and the end',
+    says: 'no horizon is promised between the switch and the end of the change',
     async scene(sim) {
       await sim.switchTo(removing('n3'));
-      expect(await askHorizon(sim, 3)).toMatchObject(MOVED);
+      expect(await requestHorizon(sim, 3)).toMatchObject(WRONG_PLACEMENT);
     },
     defects: {
-      'horizon-too-soon': checks((version, use) => [version, use === 'horizon' ? 'write' : use]),
+      'horizon-too-soon': distortPlacementCheck((version, use) => [
+        version,
+        use === 'horizon' ? 'write' : use,
+      ]),
     },
   },
   {
@@ -207,7 +228,7 @@ export const RULES: readonly Rule[] = [
       expect(sim.has('n2')).toBe(true);
     },
     defects: {
-      'forgot-as-new': reads(({ stateOf, nodeId }) => ({
+      'forgot-as-new': distortProgress(({ stateOf, nodeId }) => ({
         stateOf: (id) => (id === nodeId ? 'arriving' : stateOf(id)),
       })),
     },
@@ -223,7 +244,7 @@ export const RULES: readonly Rule[] = [
       expect(sim.serves('n2')).toBe(true);
     },
     defects: {
-      'waits-for-silent': reads(({ stateOf, nodeId }) => ({
+      'waits-for-silent': distortProgress(({ stateOf, nodeId }) => ({
         stateOf: (id) => (id === nodeId ? stateOf(id) : undefined),
       })),
     },
@@ -237,7 +258,7 @@ export const RULES: readonly Rule[] = [
         await sim.begin({ kind: 'replication', replication: 3, absent: [] }).catch(String),
       ).toEqual(expect.stringMatching(/two replicas at once$/));
     },
-    defects: { 'removes-two': checksNothing },
+    defects: { 'removes-two': skipValidation },
   },
   {
     says: 'no zone loses two replicas at once',
@@ -248,10 +269,10 @@ export const RULES: readonly Rule[] = [
         expect.stringMatching(/in zone a/),
       );
     },
-    defects: { 'zone-loses-two': checksNothing },
+    defects: { 'zone-loses-two': skipValidation },
   },
   {
-    says: 'ALL waits for a replica that leaves when none joins',
+    says: 'a write at ALL needs a leaving replica to record the switch, if no other replica joins',
     async scene(sim) {
       const kv = await sim.connect();
       await sim.switchTo(removing('n3'), 'n3');
@@ -270,7 +291,7 @@ export const RULES: readonly Rule[] = [
     },
   },
   {
-    says: 'a node with an empty folder neither serves nor votes until one of every majority has answered',
+    says: 'a node with an empty folder neither serves nor votes until a member of every majority has responded',
     zones: ['a', 'b', 'c'],
     replication: 1,
     async scene(sim) {
@@ -351,7 +372,8 @@ function planned(list: MemberList, replication: number): MemberList {
   return { ...list, version: list.version + 1, next: { members: list.members, replication } };
 }
 
-function askHorizon(sim: ChangingCluster, version: number): Promise<object> {
+/** Asks n1 to promise a horizon, in a request that was routed by the list of this version. */
+function requestHorizon(sim: ChangingCluster, version: number): Promise<object> {
   const request = {
     partition: PARTITION,
     horizon: encodeVersion(maxVersionAt(sim.wallMs - 600_000)),

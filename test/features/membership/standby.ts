@@ -1,6 +1,8 @@
 import { once } from 'node:events';
 
-// kvctl that loads the code of a node, and runs its command only on SIGUSR2. See quick-restart.ts.
+// A variant of kvctl that loads the code of a node in advance, and runs its command only when it
+// receives SIGUSR2. quick-restart.ts uses it to restart a node without the time for loading.
+// It exits if its parent dies first.
 const parent = process.ppid;
 await Promise.all([
   import('../../../cli/program.js'),

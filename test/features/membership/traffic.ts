@@ -3,7 +3,10 @@ import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 
 const SECONDS = 10;
 
-/** Counts the messages of a simulated cluster without clients, before and after its first change. */
+/**
+ * For the growth benchmark: prints how many messages each node of a simulated cluster without
+ * clients receives before, during and after the first membership change.
+ */
 export function measureTraffic(nodes: number): Promise<void> {
   const zones = Array.from({ length: nodes }, (_, at) => `z${at % 3}`);
   const { antiEntropyMs } = DEFAULT_TIMING;

@@ -323,7 +323,7 @@ describe.each(CASES.map((one) => [one.name, one] as const))('in the case of %s,'
       one.zones,
       async (sim) => {
         expect(await one.scene(sim)).toBe('new');
-        await sim.over();
+        await sim.untilChangeEnds();
         for (const { id } of sim.list.members) expect(stagedOn(sim)).not.toContain(id);
       },
       one.setting,
@@ -351,7 +351,7 @@ test('if a survivor loses its disk during a rescue, --trust-folder completes the
     n2.crash(false);
     n2.seeded = { trustFolder: true };
     n2.start();
-    await sim.over();
+    await sim.untilChangeEnds();
     // The operator has accepted the loss of a majority's votes, but not half a commit.
     expect([
       ['new', 'new'],
