@@ -1,3 +1,6 @@
+// What the contract suites of the link and peer ports need from an implementation. grpc-fixture.ts
+// provides it with real gRPC, and sim-fixture.ts with the simulated network.
+
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import type { Clock } from '../../../src/io/ports/clock.js';
 import type { Link, LinkState, Welcome } from '../../../src/io/messages/link.js';
@@ -9,19 +12,19 @@ import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../../support
 
 /** The cluster identity of the fake node. */
 export const CLUSTER_IDENTITY = '00112233445566778899aabbccddeeff';
-/** The greeting of the fake node. */
+/** The welcome that the fake node sends. */
 export const WELCOME: Welcome = { ...welcomeOf(), clusterIdentity: CLUSTER_IDENTITY };
 
 /** A fake node, its caller, and a network between them that the test can break. */
 export interface ContractFixture {
-  /** Takes what comes over links. */
+  /** Receives the calls that are sent through a link. */
   readonly coordinator: FakeCoordinator;
-  /** Takes what comes over peers. */
+  /** Receives the calls that are sent through a peer. */
   readonly replica: FakeReplica;
   readonly callerClock: Clock;
   /** The node's monotonic time need not be comparable with the caller's. */
   readonly nodeClock: Clock;
-  /** Connections made so far, refused ones included. */
+  /** The number of connections so far, including refused ones. */
   readonly connections: number;
   openPeer(events: PeerEvents, bounds?: ChannelBounds): Peer;
   openLink(
@@ -29,11 +32,11 @@ export interface ContractFixture {
     clusterIdentity?: () => string,
     bounds?: ChannelBounds,
   ): Link;
-  /** Lets time pass until it holds. */
-  until(holds: () => boolean): Promise<void>;
+  /** Lets time pass until the condition is true. */
+  until(condition: () => boolean): Promise<void>;
   /** Breaks all connections. The node keeps running, and can be reached again. */
   cut(): void;
-  /** Fires the timers that would wait for several seconds. */
+  /** Fires the timers that are several seconds away, without waiting for them in real time. */
   skipAhead(): Promise<void>;
 }
 
@@ -65,7 +68,7 @@ export function createOpeners(ports: Parameters<typeof createGrpcLinker>[0], add
   } satisfies Partial<ContractFixture>;
 }
 
-/** Acts on a new stage, or on several one after another. */
+/** Runs a test with a new fixture. It may repeat the test with further fixtures. */
 export type WithContractFixture = (
   act: (fixture: ContractFixture) => Promise<void>,
 ) => Promise<void>;

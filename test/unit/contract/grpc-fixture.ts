@@ -6,7 +6,10 @@ import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
 import { startFakeNode, until } from '../../support/fake-node.js';
 import { CLUSTER_IDENTITY, createOpeners, type WithContractFixture } from './fixture.js';
 
-/** The ports as they are in production: gRPC, on this machine alone. */
+/**
+ * Runs a contract test with the production ports: gRPC over the loopback interface. The connections
+ * pass through a TCP relay, so that the test can cut them.
+ */
 export const overGrpc: WithContractFixture = async (act) => {
   const node = await startFakeNode({ clusterIdentity: CLUSTER_IDENTITY });
   const relay = await startRelay(node.server.port);
@@ -16,9 +19,9 @@ export const overGrpc: WithContractFixture = async (act) => {
     relay.endpoint,
   );
   const opened: { close(graceMs: number): Promise<void> }[] = [];
-  const closedAtEnd = <T extends { close(graceMs: number): Promise<void> }>(one: T): T => {
-    opened.push(one);
-    return one;
+  const closeAtEnd = <T extends { close(graceMs: number): Promise<void> }>(peerOrLink: T): T => {
+    opened.push(peerOrLink);
+    return peerOrLink;
   };
   try {
     await act({
@@ -29,8 +32,8 @@ export const overGrpc: WithContractFixture = async (act) => {
       get connections() {
         return relay.connections;
       },
-      openPeer: (...args) => closedAtEnd(openPeer(...args)),
-      openLink: (...args) => closedAtEnd(openLink(...args)),
+      openPeer: (...args) => closeAtEnd(openPeer(...args)),
+      openLink: (...args) => closeAtEnd(openLink(...args)),
       until,
       cut: () => relay.cut(),
       async skipAhead() {
@@ -38,18 +41,20 @@ export const overGrpc: WithContractFixture = async (act) => {
       },
     });
   } finally {
-    for (const one of opened) await one.close(0);
+    for (const peerOrLink of opened) await peerOrLink.close(0);
     relay.close();
     await node.server.close(0);
   }
 };
 
-/** Waits of several seconds end when the test says so, or when their time has come. */
+const LONG_TIMER_MS = 3_000;
+
+/** Real timers, except that `skip` fires all long timers at once. */
 class SkippingTimers implements Timers {
   readonly #long = new Set<() => void>();
 
   after(delayMs: number, action: () => void): () => void {
-    if (delayMs < 3_000) return systemTimers.after(delayMs, action);
+    if (delayMs < LONG_TIMER_MS) return systemTimers.after(delayMs, action);
     const fire = (): void => {
       cancel();
       action();
@@ -82,7 +87,7 @@ class SkippingTimers implements Timers {
   }
 }
 
-/** Passes connections on to `port` of this machine until they are cut. */
+/** Starts a TCP relay to a local port, which counts its connections and can cut them. */
 async function startRelay(port: number) {
   const sockets = new Set<Socket>();
   let connections = 0;

@@ -37,9 +37,9 @@ const SCAN: NodeScan = {
   traceparent: Buffer.alloc(25, 5),
 };
 
-type Facts = Omit<NodeCall, 'onResponse'>;
+type CallFields = Omit<NodeCall, 'onResponse'>;
 
-/** A put with more time than it needs, unless told otherwise. */
+/** A call that collects its responses. By default, it is a put whose deadline no test reaches. */
 class Call implements NodeCall {
   readonly kind: NodeCall['kind'];
   readonly key: Uint8Array;
@@ -51,27 +51,27 @@ class Call implements NodeCall {
 
   constructor(
     name: string,
-    facts: Partial<Facts> = {},
-    readonly heard: () => void = () => {},
+    fields: Partial<CallFields> = {},
+    readonly onAnswer: () => void = () => {},
   ) {
-    this.kind = facts.kind ?? 'put';
+    this.kind = fields.kind ?? 'put';
     this.key = text(name);
-    this.record = facts.record ?? (this.kind === 'get' ? EMPTY : recordOf(name, 'v', 5));
-    this.options = facts.options ?? { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM' };
-    this.fresh = facts.fresh ?? false;
-    this.timeoutMs = facts.timeoutMs ?? 30_000;
+    this.record = fields.record ?? (this.kind === 'get' ? EMPTY : recordOf(name, 'v', 5));
+    this.options = fields.options ?? { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM' };
+    this.fresh = fields.fresh ?? false;
+    this.timeoutMs = fields.timeoutMs ?? 30_000;
   }
 
   onResponse(answer: NodeResponse): void {
     this.answers.push(answer);
-    this.heard();
+    this.onAnswer();
   }
 }
 
 /** The contract of the link port, through which an SDK calls a node. */
 export function describeLink(name: string, withFixture: WithContractFixture): void {
   describe(name, () => {
-    test('opens with what the node says of its cluster', () =>
+    test('reports the welcome of the node when it opens', () =>
       withFixture(async (fixture) => {
         const { link, states } = open(fixture);
         expect(link.welcome).toBeUndefined();
@@ -156,7 +156,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         expect(plain.answers).toEqual([SUCCESS_RESPONSE]);
       }));
 
-    test('carries scans and pings, and gives a scan up when its signal fires', () =>
+    test('carries scans and pings, and cancels a scan whose signal is aborted', () =>
       withFixture(async (fixture) => {
         const { coordinator } = fixture;
         const link = await connect(fixture);
@@ -183,12 +183,12 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         link.send(call);
         expect(call.answers).toEqual([]);
         await fixture.until(() => call.answers.length > 0);
-        await allArrives(fixture, link);
+        await drainNetwork(fixture, link);
         expect(call.answers).toHaveLength(1);
         expect(fixture.coordinator.executed).toHaveLength(1);
       }));
 
-    test('delivers a call at most once where connections break, and none that it says had no effect', () =>
+    test('delivers a call at most once if connections break, and never a write that it reports as having had no effect', () =>
       withFixture(async (fixture) => {
         const { coordinator } = fixture;
         const { link, states } = open(fixture);
@@ -208,7 +208,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
           await fixture.until(() => states.at(-1)?.kind === 'open');
           sent.push(...calls);
         }
-        await allArrives(fixture, link);
+        await drainNetwork(fixture, link);
         for (const call of sent) {
           const arrivals = coordinator.executed.filter(
             ({ key }) => Buffer.compare(key, call.key) === 0,
@@ -238,7 +238,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         expect(states[1]).toMatchObject({ kind: 'closed', code: 'UNAVAILABLE', fatal: false });
         await fixture.until(() => states.at(-1)?.kind === 'open');
         expect(link.welcome).toEqual(WELCOME);
-        // The node works for nobody.
+        // The node cancels the call, because its caller is gone.
         await fixture.until(() => coordinator.cancelled.length > 0);
       }));
 
@@ -256,11 +256,11 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         expect(call.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
         link.cancel(call);
         coordinator.hold = false;
-        await allArrives(fixture, link);
+        await drainNetwork(fixture, link);
         expect(call.answers).toHaveLength(1);
       }));
 
-    test('gives the node less time than the caller has, and fails what is not answered by its deadline', () =>
+    test('gives the node an earlier deadline than the caller has, and fails a call at its deadline', () =>
       withFixture(async (fixture) => {
         const { coordinator, callerClock, nodeClock } = fixture;
         const link = await connect(fixture);
@@ -281,11 +281,11 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
           { code: 'TIMED_OUT', outcome: 'unknown' },
         ]);
         coordinator.release();
-        await allArrives(fixture, link);
+        await drainNetwork(fixture, link);
         for (const { answers } of calls) expect(answers).toHaveLength(1);
       }));
 
-    test('takes no more calls than its bounds, and again when there is room', () =>
+    test('refuses calls beyond its limit, and accepts calls again once there is room', () =>
       withFixture(async (fixture) => {
         const { coordinator } = fixture;
         const { link, states } = open(fixture, undefined, { calls: 2, bytes: 10_000 });
@@ -306,7 +306,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         }
       }));
 
-    test('is refused for good by a node of another cluster than the one that is meant', () =>
+    test('never reconnects to a node that has another cluster identity', () =>
       withFixture(async (fixture) => {
         const { link, states } = open(fixture, () => 'ff'.repeat(16));
         await fixture.until(() => states.length > 0);
@@ -320,7 +320,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         expect(states).toHaveLength(1);
       }));
 
-    test('lets calls under way finish when it closes, takes no others, and says no more', () =>
+    test('lets calls in flight finish when it closes, refuses new calls, and reports no further state', () =>
       withFixture(async (fixture) => {
         const { coordinator } = fixture;
         const { link, states } = open(fixture);
@@ -346,7 +346,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
         expect(states).toHaveLength(1);
       }));
 
-    test('fails what is still under way when its grace period ends', () =>
+    test('fails the calls that are still in flight when its grace period ends', () =>
       withFixture(async (fixture) => {
         const { coordinator } = fixture;
         const { link, states } = open(fixture);
@@ -388,7 +388,7 @@ async function connect(fixture: ContractFixture): Promise<Link> {
 }
 
 /** Waits until all messages in flight, in both directions, have arrived or are lost. */
-async function allArrives(fixture: ContractFixture, link: Link): Promise<void> {
+async function drainNetwork(fixture: ContractFixture, link: Link): Promise<void> {
   await fixture.skipAhead();
   expect(await link.ping(30_000)).toMatchObject({ kind: 'pong' });
 }

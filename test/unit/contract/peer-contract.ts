@@ -25,14 +25,14 @@ import { CLUSTER_IDENTITY, type WithContractFixture, type ContractFixture } from
 const EMPTY = new Uint8Array(0);
 const SIXTEEN_BYTES = Buffer.from('of sixteen bytes');
 const PING = { from: 'n2', gossipUpdates: [] };
-const LATER: Incarnations = {
+const LATER_INCARNATIONS: Incarnations = {
   incarnation: Uint8Array.from(text('22345678')),
   known: [{ nodeId: 'n3', incarnation: Uint8Array.from(text('32345678')) }],
 };
 
 type Answer = ApplyResponse | ReadResponse | PrepareResponse;
 
-/** Any of the hot calls, and what it was answered. */
+/** A call that can be sent as a write, a read or a prepare. It collects its responses. */
 class Call implements ApplyCall, ReadCall, PrepareCall {
   readonly key: Uint8Array;
   readonly keyHash: KeyHash;
@@ -90,7 +90,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
           { decisionKey: text('decision'), base, horizon: EMPTY, seenCommit: 1 },
         ];
         for (const guard of guards) {
-          const accept = soon(fixture, 'k', { source: 'accept', guard });
+          const accept = createCall(fixture, 'k', { source: 'accept', guard });
           peer.apply(accept, 0);
           await fixture.until(() => accept.answers.length > 0);
         }
@@ -107,7 +107,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
           { source: 'drop' },
         ] as const;
         for (const step of steps) {
-          const call = soon(fixture, step.source, step);
+          const call = createCall(fixture, step.source, step);
           peer.apply(call, 0);
           await fixture.until(() => isApplied(call));
           const { key, record, placementVersion } = call;
@@ -121,14 +121,26 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
       }));
 
     test.each([
-      ['carries the version of a stage', { staged: SIXTEEN_BYTES }, { staged: SIXTEEN_BYTES }],
-      ['rejects a part of such a version', { staged: text('short') }, { kind: 'failed' }],
-      ['carries a restart', { hasRestarted: true as const }, { hasRestarted: true }],
-    ])('%s in a promise', (_, fields, answer) =>
+      [
+        'carries the version of a stage in a promise',
+        { staged: SIXTEEN_BYTES },
+        { staged: SIXTEEN_BYTES },
+      ],
+      [
+        'fails a promise whose stage version is truncated',
+        { staged: text('short') },
+        { kind: 'failed' },
+      ],
+      [
+        'carries the restart flag in a promise',
+        { hasRestarted: true as const },
+        { hasRestarted: true },
+      ],
+    ])('%s', (_, fields, answer) =>
       withFixture(async (fixture) => {
         fixture.replica.prepare = (call, slot) =>
           queueMicrotask(() => call.onPrepared(slot, { kind: 'promised', ...fields }));
-        const call = soon(fixture, 'k');
+        const call = createCall(fixture, 'k');
         (await connect(fixture)).prepare(call, 0);
         await fixture.until(() => call.answers.length > 0);
         expect(call.answers).toMatchObject([[0, answer]]);
@@ -139,39 +151,41 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
       { isBelowMajority: false, mayGoBack: false },
       { isBelowMajority: true, mayGoBack: false },
       { isBelowMajority: true, mayGoBack: true },
-    ])('carries the strength of a read or scan: %j', (strength) =>
-      withFixture(async (fixture) => {
-        const peer = await connect(fixture);
-        const { calls } = vi.spyOn(fixture.replica, 'read').mock;
-        const call = Object.assign(soon(fixture, 'k'), strength);
-        peer.read(call, 0, 'record');
-        const range = { gte: text('a'), lt: text('z'), reverse: false, limit: 1, maxBytes: 1 };
-        const partitions = Buffer.alloc(32, 1);
-        const scan = {
-          ...range,
-          partitions,
-          whole: partitions,
-          asDigest: false,
-          placementVersion: 1,
-        };
-        await peer.scan({ ...scan, ...strength }, call.deadlineMs);
-        await fixture.until(() => call.answers.length > 0);
-        const received = [calls[0]?.[0], fixture.replica.scans[0]];
-        expect(
-          received.map((one) => ({
-            isBelowMajority: one?.isBelowMajority === true,
-            mayGoBack: one?.mayGoBack === true,
-          })),
-        ).toEqual([strength, strength]);
-      }),
+    ])(
+      'carries isBelowMajority: $isBelowMajority and mayGoBack: $mayGoBack in a read and a scan',
+      (strength) =>
+        withFixture(async (fixture) => {
+          const peer = await connect(fixture);
+          const { calls } = vi.spyOn(fixture.replica, 'read').mock;
+          const call = Object.assign(createCall(fixture, 'k'), strength);
+          peer.read(call, 0, 'record');
+          const range = { gte: text('a'), lt: text('z'), reverse: false, limit: 1, maxBytes: 1 };
+          const partitions = Buffer.alloc(32, 1);
+          const scan = {
+            ...range,
+            partitions,
+            whole: partitions,
+            asDigest: false,
+            placementVersion: 1,
+          };
+          await peer.scan({ ...scan, ...strength }, call.deadlineMs);
+          await fixture.until(() => call.answers.length > 0);
+          const received = [calls[0]?.[0], fixture.replica.scans[0]];
+          expect(
+            received.map((one) => ({
+              isBelowMajority: one?.isBelowMajority === true,
+              mayGoBack: one?.mayGoBack === true,
+            })),
+          ).toEqual([strength, strength]);
+        }),
     );
 
-    test('carries calls and answers as they were given', () =>
+    test('carries writes, reads, prepares and their responses unchanged', () =>
       withFixture(async (fixture) => {
         const { replica } = fixture;
         const peer = await connect(fixture);
         const record = recordOf('k', 'v', 5);
-        const copy = soon(fixture, 'k', { record, source: 'copy', horizon: SIXTEEN_BYTES });
+        const copy = createCall(fixture, 'k', { record, source: 'copy', horizon: SIXTEEN_BYTES });
         peer.apply(copy, 3);
         await fixture.until(() => copy.answers.length > 0);
         expect(copy.answers).toEqual([[3, { kind: 'applied' }]]);
@@ -179,14 +193,18 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         const given = { key, keyHash, record, source, horizon, placementVersion, traceparent };
         expect(replica.applied[0]).toMatchObject(given);
 
-        const older = soon(fixture, 'k', { record: recordOf('k', 'v', 4) });
+        const older = createCall(fixture, 'k', { record: recordOf('k', 'v', 4) });
         peer.apply(older, 0);
         const header = headerOf(record);
         await fixture.until(() => older.answers.length > 0);
         expect(older.answers).toEqual([[0, { kind: 'kept', header }]]);
 
         replica.horizon = SIXTEEN_BYTES;
-        const reads = [soon(fixture, 'k'), soon(fixture, 'k'), soon(fixture, 'absent')];
+        const reads = [
+          createCall(fixture, 'k'),
+          createCall(fixture, 'k'),
+          createCall(fixture, 'absent'),
+        ];
         reads.forEach((read, i) => peer.read(read, i, i === 1 ? 'header' : 'record'));
         await fixture.until(() => reads.every(({ answers }) => answers.length > 0));
         expect(reads.flatMap(({ answers }) => answers)).toEqual([
@@ -195,7 +213,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
           [2, { kind: 'absent', horizon: SIXTEEN_BYTES }],
         ]);
 
-        const ballot = soon(fixture, 'k', { above: SIXTEEN_BYTES, known: header });
+        const ballot = createCall(fixture, 'k', { above: SIXTEEN_BYTES, known: header });
         peer.prepare(ballot, 1);
         await fixture.until(() => ballot.answers.length > 0);
         expect(ballot.answers).toEqual([
@@ -204,7 +222,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         expect(replica.ballots).toEqual([{ ballot: ballot.ballot, above: SIXTEEN_BYTES }]);
       }));
 
-    test('carries scans, pings and asks as they were given', () =>
+    test('carries scans, pings and RPCs unchanged', () =>
       withFixture(async (fixture) => {
         const { replica } = fixture;
         const peer = await connect(fixture);
@@ -250,7 +268,11 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         for (const kind of ['refused', 'failed'] as const) {
           const failure: ReplicaFailure = { kind, code: 'STORE_FAILED', message: `${kind} it` };
           replica.failure = { ...failure, promised: SIXTEEN_BYTES };
-          const calls = ['a', 'b', 'c'].map((key) => soon(fixture, key)) as [Call, Call, Call];
+          const calls = ['a', 'b', 'c'].map((key) => createCall(fixture, key)) as [
+            Call,
+            Call,
+            Call,
+          ];
           peer.apply(calls[0], 0);
           peer.read(calls[1], 0, 'header');
           peer.prepare(calls[2], 0);
@@ -266,38 +288,40 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
     test('never answers synchronously, and reports a call as not sent if there is no connection', () =>
       withFixture(async (fixture) => {
         const { peer, isConnected } = open(fixture);
-        const early = soon(fixture, 'early');
+        const early = createCall(fixture, 'early');
         peer.apply(early, 0);
         expect(early.answers).toEqual([]);
         await fixture.until(() => early.answers.length > 0 && isConnected());
         expect(early.answers).toMatchObject([[0, { kind: 'unreachable', code: 'UNAVAILABLE' }]]);
-        const call = soon(fixture, 'k');
+        const call = createCall(fixture, 'k');
         peer.apply(call, 0);
         expect(call.answers).toEqual([]);
         await fixture.until(() => call.answers.length > 0);
-        await allArrives(fixture, peer);
+        await drainNetwork(fixture, peer);
         expect(call.answers).toHaveLength(1);
         expect(fixture.replica.applied.map(({ key }) => key)).toEqual([call.key]);
       }));
 
-    test('delivers a call at most once where connections break, and never one that it says was not sent', () =>
+    test('delivers a call at most once if connections break, and never a call that it reports as not sent', () =>
       withFixture(async (fixture) => {
-        const { peer, told, isConnected } = open(fixture);
+        const { peer, eventLog, isConnected } = open(fixture);
         const { applied } = fixture.replica;
         const sent: Call[] = [];
         await fixture.until(isConnected);
         for (const arrivals of [0, 1, 10]) {
-          told.length = 0;
+          eventLog.length = 0;
           const before = applied.length;
-          const calls = Array.from({ length: 10 }, (_, i) => soon(fixture, `${arrivals}/${i}`));
+          const calls = Array.from({ length: 10 }, (_, i) =>
+            createCall(fixture, `${arrivals}/${i}`),
+          );
           for (const call of calls) peer.apply(call, 0);
           await fixture.until(() => applied.length >= before + arrivals);
           fixture.cut();
           await fixture.until(() => calls.every(({ answers }) => answers.length > 0));
-          await fixture.until(() => told.includes('connected'));
+          await fixture.until(() => eventLog.includes('connected'));
           sent.push(...calls);
         }
-        await allArrives(fixture, peer);
+        await drainNetwork(fixture, peer);
         for (const call of sent) {
           const arrivals = applied.filter(({ key }) => Buffer.compare(key, call.key) === 0).length;
           expect(call.answers).toHaveLength(1);
@@ -308,7 +332,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         }
       }));
 
-    test('gives the node less time than the caller has, so that its answer is in time', () =>
+    test('gives the node an earlier deadline than the caller has, so that the response arrives in time', () =>
       withFixture(async (fixture) => {
         const { replica, nodeClock } = fixture;
         const peer = await connect(fixture);
@@ -327,7 +351,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         }
       }));
 
-    test('fails a call that is not answered by its deadline, and then hears no answer', () =>
+    test('fails a call at its deadline, and ignores a later response', () =>
       withFixture(async (fixture) => {
         const { replica, callerClock } = fixture;
         const peer = await connect(fixture);
@@ -338,7 +362,7 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         expect(callerClock.monotonicMs()).toBeGreaterThanOrEqual(call.deadlineMs);
         expect(call.answers).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
         replica.release();
-        await allArrives(fixture, peer);
+        await drainNetwork(fixture, peer);
         expect(call.answers).toHaveLength(1);
       }));
 
@@ -349,11 +373,11 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         peer.apply(call, 0);
         await fixture.until(() => call.answers.length > 0);
         expect(call.answers).toMatchObject([[0, { kind: 'unreachable', code: 'TIMED_OUT' }]]);
-        await allArrives(fixture, peer);
+        await drainNetwork(fixture, peer);
         expect(fixture.replica.applied).toEqual([]);
       }));
 
-    test('takes no more calls and bytes than its bounds, and again when there is room', () =>
+    test('refuses calls beyond its limits of calls and bytes, and accepts calls again once there is room', () =>
       withFixture(async (fixture) => {
         const { replica } = fixture;
         const { peer, isConnected } = open(fixture, {}, { calls: 3, bytes: 10_000 });
@@ -361,12 +385,12 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
         replica.hold = true;
         const large = recordOf('large', 'x'.repeat(20_000), 5);
         for (const taken of [
-          ['a', 'b', 'c'].map((key) => soon(fixture, key)),
-          // One alone passes, whatever its size.
-          [soon(fixture, 'large', { record: large })],
+          ['a', 'b', 'c'].map((key) => createCall(fixture, key)),
+          // A single call is accepted even if it exceeds the limit of bytes.
+          [createCall(fixture, 'large', { record: large })],
         ]) {
           for (const call of taken) peer.apply(call, 0);
-          const refused = soon(fixture, 'refused');
+          const refused = createCall(fixture, 'refused');
           peer.apply(refused, 0);
           expect(refused.answers).toEqual([]);
           await fixture.until(() => refused.answers.length > 0);
@@ -375,32 +399,32 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
           replica.release();
           await fixture.until(() => taken.every(isApplied));
         }
-        await allArrives(fixture, peer);
+        await drainNetwork(fixture, peer);
         expect(replica.applied).toHaveLength(4);
       }));
 
     test('reports the state of the other node before each connection opens', () =>
       withFixture(async (fixture) => {
-        const { peer, told } = open(fixture);
+        const { peer, eventLog } = open(fixture);
         const greeting = [
           `greeted by ${CLUSTER_IDENTITY}`,
           'in 12345678',
           'commits 9',
           'connected',
         ].map((event, i) => `${event}${i === 3 ? '' : ', not connected'}`);
-        await fixture.until(() => told.length === 4);
-        expect(told.splice(0)).toEqual(greeting);
+        await fixture.until(() => eventLog.length === 4);
+        expect(eventLog.splice(0)).toEqual(greeting);
         fixture.cut();
-        await fixture.until(() => told.length === 4);
-        expect(told.splice(0)).toEqual(greeting);
+        await fixture.until(() => eventLog.length === 4);
+        expect(eventLog.splice(0)).toEqual(greeting);
         expect(await peer.ping(PING, deadlineIn(fixture, 5_000))).toMatchObject({ kind: 'pong' });
       }));
 
-    test('hears nothing more of a node that is refused, and tries it again later', () =>
+    test('reports no events of a node that it has refused, and reconnects later', () =>
       withFixture(async (fixture) => {
         let refusals = 0;
         let isRefused = true;
-        const { peer, told, isConnected } = open(fixture, {
+        const { peer, eventLog, isConnected } = open(fixture, {
           onGreeted() {
             if (!isRefused) return undefined;
             refusals++;
@@ -408,50 +432,51 @@ export function describePeer(name: string, withFixture: WithContractFixture): vo
           },
         });
         await fixture.until(() => refusals > 0);
-        const call = soon(fixture, 'k');
+        const call = createCall(fixture, 'k');
         peer.apply(call, 0);
         await fixture.until(() => call.answers.length > 0);
         expect(call.answers).toMatchObject([[0, { kind: 'unreachable' }]]);
-        expect(told).toEqual([]);
+        expect(eventLog).toEqual([]);
         isRefused = false;
         await fixture.skipAhead();
         await fixture.until(isConnected);
-        expect(told).toContain('connected');
+        expect(eventLog).toContain('connected');
       }));
 
-    test('names a new incarnation before the answers given in it, and hears none of an earlier one after that', () =>
+    test('reports a new incarnation before its responses, and then drops those of the old incarnation', () =>
       withFixture(async (fixture) => {
         const { replica } = fixture;
-        const { peer, told, isConnected } = open(fixture);
+        const { peer, eventLog, isConnected } = open(fixture);
         await fixture.until(isConnected);
         replica.hold = true;
         const calls = ['a', 'b'].map((key) =>
-          soon(fixture, key, {}, ({ kind }) => told.push(`${key} ${kind}`)),
+          createCall(fixture, key, {}, ({ kind }) => eventLog.push(`${key} ${kind}`)),
         );
         for (const call of calls) peer.apply(call, 0);
         await fixture.until(() => replica.held.length === 2);
         const [before, after] = replica.held.splice(0) as [ApplyCall, ApplyCall];
         before.onApplied(0, { kind: 'applied' });
-        replica.incarnations = LATER;
+        replica.incarnations = LATER_INCARNATIONS;
         replica.commitCounter = 2 ** 40;
         after.onApplied(0, { kind: 'applied' });
         await fixture.until(() => calls.every(({ answers }) => answers.length > 0));
-        const [newsAt, answerAt] = ['in 22345678', `${nameOf(after)} applied`].map((event) =>
-          told.indexOf(event),
+        const [announcedAt, answerAt] = ['in 22345678', `${nameOf(after)} applied`].map((event) =>
+          eventLog.indexOf(event),
         ) as [number, number];
-        expect(newsAt).toBeGreaterThan(0);
-        expect(answerAt).toBeGreaterThan(newsAt);
-        expect(told.slice(0, answerAt)).toContain(`commits ${2 ** 40}`);
-        // Messages may overtake each other: then the earlier answer is as good as lost.
-        expect(told.slice(newsAt)).not.toContain(`${nameOf(before)} applied`);
+        expect(announcedAt).toBeGreaterThan(0);
+        expect(answerAt).toBeGreaterThan(announcedAt);
+        expect(eventLog.slice(0, answerAt)).toContain(`commits ${2 ** 40}`);
+        // Messages may be reordered. A response of the old incarnation that arrives late is
+        // dropped.
+        expect(eventLog.slice(announcedAt)).not.toContain(`${nameOf(before)} applied`);
       }));
   });
 }
 
 interface Opened {
   readonly peer: Peer;
-  /** What its events told, in order. */
-  readonly told: string[];
+  /** A description of each event of the peer, in order. */
+  readonly eventLog: string[];
   readonly isConnected: () => boolean;
 }
 
@@ -460,24 +485,24 @@ function open(
   events: Partial<PeerEvents> = {},
   bounds?: ChannelBounds,
 ): Opened {
-  const told: string[] = [];
-  const tell = (what: string): void => {
-    told.push(peer.connected ? what : `${what}, not connected`);
+  const eventLog: string[] = [];
+  const logEvent = (what: string): void => {
+    eventLog.push(peer.connected ? what : `${what}, not connected`);
   };
   const peer: Peer = fixture.openPeer(
     {
       onGreeted: (identity) => {
-        tell(`greeted by ${identity}`);
+        logEvent(`greeted by ${identity}`);
         return undefined;
       },
-      onIncarnations: ({ incarnation }) => tell(`in ${Buffer.from(incarnation).toString()}`),
-      onCommitCounter: (commitCounter) => tell(`commits ${commitCounter}`),
-      onConnected: () => tell('connected'),
+      onIncarnations: ({ incarnation }) => logEvent(`in ${Buffer.from(incarnation).toString()}`),
+      onCommitCounter: (commitCounter) => logEvent(`commits ${commitCounter}`),
+      onConnected: () => logEvent('connected'),
       ...events,
     },
     bounds,
   );
-  return { peer, told, isConnected: () => peer.connected };
+  return { peer, eventLog, isConnected: () => peer.connected };
 }
 
 async function connect(fixture: ContractFixture): Promise<Peer> {
@@ -486,8 +511,8 @@ async function connect(fixture: ContractFixture): Promise<Peer> {
   return peer;
 }
 
-/** A call with more time than it needs. */
-function soon(
+/** Creates a call whose deadline no test reaches. */
+function createCall(
   fixture: ContractFixture,
   name: string,
   fields?: ConstructorParameters<typeof Call>[2],
@@ -501,7 +526,7 @@ function deadlineIn({ callerClock }: ContractFixture, timeoutMs: number): number
 }
 
 /** Waits until all messages in flight, in both directions, have arrived or are lost. */
-async function allArrives(fixture: ContractFixture, peer: Peer): Promise<void> {
+async function drainNetwork(fixture: ContractFixture, peer: Peer): Promise<void> {
   await fixture.skipAhead();
   expect(await peer.ping(PING, deadlineIn(fixture, 30_000))).toMatchObject({ kind: 'pong' });
 }

@@ -19,12 +19,15 @@ import {
 /** Each seed gives other delays, and reorders messages differently. */
 const SEEDS = 20;
 const [CALLER, NODE] = [0, 1] as const;
-const TEMPO = { delayMs: 2, grainMs: 0, tailChance: 0.2 };
-/** What has not come about by then never will. */
-const LIMIT_MS = 60_000;
+const NETWORK_DELAYS = { delayMs: 2, grainMs: 0, tailChance: 0.2 };
+/** `until` fails the test after this much virtual time. */
+const WAIT_LIMIT_MS = 60_000;
 const SEVERAL_SECONDS_MS = 10_000;
 
-/** The ports as the simulation has them, on a network that cuts frames into pieces. */
+/**
+ * Runs a contract test once for each seed, with the simulated ports. The network splits frames into
+ * pieces.
+ */
 export const inSimulation: WithContractFixture = async (act) => {
   for (let seed = 1; seed <= SEEDS; seed++) {
     const kernel = new Kernel();
@@ -33,12 +36,13 @@ export const inSimulation: WithContractFixture = async (act) => {
 };
 
 function createFixture(kernel: Kernel, seed: number): ContractFixture {
-  const network = new Network(kernel, createStream(seed, 'network'), 2, TEMPO);
+  const network = new Network(kernel, createStream(seed, 'network'), 2, NETWORK_DELAYS);
   network.splitChance = 0.5;
   const start = (name: string, host: number, originMs: number): SimProcess => {
     const clock = new MachineClock(kernel, originMs);
     return new SimProcess(kernel, name, host, clock, createStream(seed, name));
   };
+  // The clocks begin far apart, so a deadline that is sent unconverted fails the tests.
   const caller = start('c1', CALLER, 1_000);
   const node = start('n1', NODE, 5_000_000);
   const coordinator = new FakeCoordinator();
@@ -71,10 +75,10 @@ function createFixture(kernel: Kernel, seed: number): ContractFixture {
       return connections;
     },
     ...createOpeners({ clock, timers, random, dialer }, 'n1:1'),
-    async until(holds) {
-      const endMs = kernel.nowMs + LIMIT_MS;
-      while (!holds()) {
-        if (kernel.nowMs > endMs) throw new Error(`seed ${seed}: it never comes about`);
+    async until(condition) {
+      const endMs = kernel.nowMs + WAIT_LIMIT_MS;
+      while (!condition()) {
+        if (kernel.nowMs > endMs) throw new Error(`seed ${seed}: the condition never became true`);
         await kernel.sleep(1);
       }
     },

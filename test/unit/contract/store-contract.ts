@@ -9,10 +9,10 @@ import {
 } from '../../../src/io/ports/store.js';
 import { expectFailedAssertion } from '../../support/assertions.js';
 
-/** The longest range of keys that the suite uses. */
+/** A range that contains all keys of this suite. */
 const ALL = { gte: Buffer.alloc(0), lt: Buffer.alloc(8, 0xff) };
 
-/** What every store promises. `open` gives a fresh, empty one each time. */
+/** The contract of the store port. `open` returns a new, empty store each time. */
 export function describeStore(name: string, open: () => Promise<Store>): void {
   describe(name, () => {
     let store: Store;
@@ -48,20 +48,20 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
 
     const keysOf = async (range: StoreRange) => (await scan(range)).map(([key]) => text(key));
 
-    test('what was put is read back, and what was not is undefined', async () => {
+    test('returns the value that was put, and undefined for any other key', async () => {
       await put('a');
       expect(text(await store.get(bytes('a')))).toBe('value of a');
       expect(await store.get(bytes('b'))).toBeUndefined();
     });
 
-    test('a later put replaces the value, and a delete removes the key', async () => {
+    test('replaces a value at a later put, and removes the key at a delete', async () => {
       await put('a', 'b');
       await store.batch().put(bytes('a'), bytes('new')).del(bytes('b')).commit({ sync: true });
       expect(text(await store.get(bytes('a')))).toBe('new');
       expect(await store.get(bytes('b'))).toBeUndefined();
     });
 
-    test('getMany answers in the order of its keys, repeated and absent ones included', async () => {
+    test('answers getMany in the order of the keys, including repeated and absent ones', async () => {
       await put('a', 'b');
       const values = await store.getMany(['b', 'none', 'a', 'b'].map(bytes));
       expect(values.map((value) => value && text(value))).toEqual([
@@ -73,7 +73,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(await store.getMany([])).toEqual([]);
     });
 
-    test('getMany returns what is stored, whether its caller expects that, something else or nothing', async () => {
+    test('returns the stored values from getMany, whether the expected prefixes are right, wrong or missing', async () => {
       await put('a', 'b', 'c', 'deleted');
       await store
         .batch()
@@ -94,7 +94,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       );
     });
 
-    test('within a batch the last word on a key counts', async () => {
+    test('applies the last change of a key within a batch', async () => {
       await store
         .batch()
         .put(bytes('a'), bytes('1'))
@@ -107,7 +107,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(text(await store.get(bytes('a')))).toBe('2');
     });
 
-    test('a batch shows nothing before it is committed, and nothing ever when it is discarded', async () => {
+    test('shows no change of a batch before its commit, or after it is discarded', async () => {
       const batch = store.batch().put(bytes('a'), bytes('1')).del(bytes('b'));
       expect(batch.length).toBe(2);
       expect(await store.get(bytes('a'))).toBeUndefined();
@@ -115,14 +115,14 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(await keysOf(ALL)).toEqual([]);
     });
 
-    test('an empty batch commits', async () => {
+    test('commits an empty batch', async () => {
       const batch = store.batch();
       expect(batch.length).toBe(0);
       await batch.commit({ sync: true });
       expect(await keysOf(ALL)).toEqual([]);
     });
 
-    test('bytes may be changed by the caller once the commit is done', async () => {
+    test('is not affected if the caller changes its buffers after a commit or a read', async () => {
       const key = bytes('a');
       const value = bytes('1');
       await store.batch().put(key, value).commit({ sync: true });
@@ -134,7 +134,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(text(await store.get(bytes('a')))).toBe('1');
     });
 
-    test('a range holds its lower bound, not its upper one, and reads the same backwards', async () => {
+    test('includes the lower bound of a range and excludes the upper bound, in both directions', async () => {
       await put('a', 'b', 'ba', 'c', 'd');
       const range = { gte: bytes('b'), lt: bytes('d') };
       expect(await keysOf(range)).toEqual(['b', 'ba', 'c']);
@@ -143,14 +143,14 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(await keysOf({ gte: bytes('d'), lt: bytes('b') })).toEqual([]);
     });
 
-    test('a cursor without values gives keys with empty values', async () => {
+    test('returns empty values from a cursor that asks for keys only', async () => {
       await put('a', 'b');
       const entries = await scan({ ...ALL, values: false });
       expect(entries.map(([key]) => text(key))).toEqual(['a', 'b']);
       expect(entries.every(([, value]) => value.length === 0)).toBe(true);
     });
 
-    test('a cursor sees the moment it was made, whatever is committed afterwards', async () => {
+    test('shows a cursor the data as of its creation, whatever is committed afterwards', async () => {
       await put('a', 'b', 'c');
       const cursor = store.cursor(ALL);
       await store
@@ -170,7 +170,9 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(await keysOf(ALL)).toEqual(['a', 'c', 'd']);
     });
 
-    test('a cursor gives keys that are no text among those that are, each once, of one moment', async () => {
+    test('returns each key once, from one snapshot, if some keys are not valid UTF-8', async () => {
+      // In hex. The LevelDB cursor reads keys as text until it meets invalid UTF-8 (6180, eda080,
+      // ff) or the replacement character (efbfbd), and then switches to a second iterator.
       const keys = ['61', '6180', '62', '62efbfbd', '63', 'c3a9', 'eda080', 'f0908080', 'ff'];
       const first = store.batch();
       for (const key of keys) first.put(Buffer.from(key, 'hex'), bytes('old'));
@@ -196,7 +198,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
     });
 
     test.each([true, false])(
-      'a cursor with snapshot %s returns each key once where text ends',
+      'returns each key once at the first key that is not valid UTF-8, with snapshot: %s',
       async (snapshot) => {
         const keys = ['61', '61c3a9', '61c4ff', '62', '62efbfbd', '63', '63c481'];
         const batch = store.batch();
@@ -210,7 +212,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       },
     );
 
-    test('a cursor at its end stays there', async () => {
+    test('keeps returning nothing from a cursor that has reached its end', async () => {
       await put('a');
       const cursor = store.cursor(ALL);
       expect(await cursor.next(5)).toHaveLength(1);
@@ -219,7 +221,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       await cursor.close();
     });
 
-    test('values may be large, but not empty', async () => {
+    test('accepts a large value, but not an empty one', async () => {
       const large = Buffer.alloc(1_200_000, 7);
       const batch = store.batch().put(bytes('large'), large);
       expectFailedAssertion(() => batch.put(bytes('empty'), Buffer.alloc(0)), 'an empty value');
@@ -228,13 +230,13 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(await scan(ALL)).toHaveLength(1);
     });
 
-    test('sizeBytes grows with what is stored', async () => {
+    test('reports a size that grows with the stored data', async () => {
       const before = await store.sizeBytes();
       await store.batch().put(bytes('large'), Buffer.alloc(100_000, 7)).commit({ sync: true });
       expect(await store.sizeBytes()).toBeGreaterThanOrEqual(before + 100_000);
     });
 
-    test('a closed store refuses everything with a StoreError; closing twice is harmless', async () => {
+    test('fails every call with a StoreError once it is closed, and may be closed twice', async () => {
       await put('a');
       const cursor = store.cursor(ALL);
       const batch = store.batch().put(bytes('b'), bytes('1'));
@@ -248,7 +250,7 @@ export function describeStore(name: string, open: () => Promise<Store>): void {
       expect(() => store.cursor(ALL)).toThrow(StoreError);
     });
 
-    test('any history of batches leaves what a sorted map would hold, in the order of bytes', async () => {
+    test('holds the same entries as a sorted map after any sequence of batches', async () => {
       const key = fc.uint8Array({ minLength: 1, maxLength: 3 });
       const change = fc.record({
         key,

@@ -3,25 +3,30 @@ import { expect, test, vi } from 'vitest';
 import { afterDelayOrAbort, sleep } from '../../../src/io/ports/timers.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
+const WAITS = 100;
+
 test.each([
-  ['delay', 100],
-  ['abort', 100],
-  ['cancel', 0],
-])('waits share one listener, and leave nothing behind after their %s', async (end, calls) => {
-  const time = createVirtualTime(0);
-  const [lasting, other] = [new AbortController(), new AbortController()];
-  const settle = vi.fn<() => void>();
-  const cancels = Array.from({ length: 100 }, () =>
-    afterDelayOrAbort(time.timers, 10, [lasting.signal, undefined, other.signal], settle),
-  );
-  expect(getEventListeners(lasting.signal, 'abort')).toHaveLength(1);
-  if (end === 'delay') await time.advance(10);
-  else if (end === 'abort') other.abort();
-  else for (const cancel of cancels) cancel();
-  expect(getEventListeners(lasting.signal, 'abort')).toEqual([]);
-  await time.advance(10);
-  expect(settle).toHaveBeenCalledTimes(calls);
-});
+  { end: 'delay', calls: WAITS },
+  { end: 'abort', calls: WAITS },
+  { end: 'cancel', calls: 0 },
+])(
+  'waits share one abort listener, and leave no listener or timer behind after their $end',
+  async ({ end, calls }) => {
+    const time = createVirtualTime(0);
+    const [lasting, other] = [new AbortController(), new AbortController()];
+    const settle = vi.fn<() => void>();
+    const cancels = Array.from({ length: WAITS }, () =>
+      afterDelayOrAbort(time.timers, 10, [lasting.signal, undefined, other.signal], settle),
+    );
+    expect(getEventListeners(lasting.signal, 'abort')).toHaveLength(1);
+    if (end === 'delay') await time.advance(10);
+    else if (end === 'abort') other.abort();
+    else for (const cancel of cancels) cancel();
+    expect(getEventListeners(lasting.signal, 'abort')).toEqual([]);
+    await time.advance(10);
+    expect(settle).toHaveBeenCalledTimes(calls);
+  },
+);
 
 test('sleep rejects with the reason of a signal that is aborted during or before it', async () => {
   const { timers } = createVirtualTime(0);

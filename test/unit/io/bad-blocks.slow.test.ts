@@ -1,3 +1,6 @@
+// Corrupts blocks in the LevelDB tables of real nodes, and checks what the nodes serve afterwards.
+// A key may be refused as damaged, but must never show an older value.
+
 import { cpSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
@@ -22,18 +25,21 @@ import { tempFolder } from '../../support/temp-folder.js';
 const KEYS = Array.from({ length: 240 }, (_, i) => `key/${String(i).padStart(3, '0')}`);
 const random = seededRandom(5);
 
-const isTree = (key: Buffer) => key.includes('tree-');
+const isSavedTree = (key: Buffer) => key.includes('tree-');
 
-/** What each key must read as. */
-type Truth = Map<string, string | undefined>;
+/** The value that a read of each key must return. */
+type ExpectedValues = Map<string, string | undefined>;
 
-/** Gives two of three keys a new value, and deletes one in seven of those. */
-async function writeRound(kv: Kv<string>, truth: Truth, round: number): Promise<void> {
+/**
+ * Round 0 writes all keys. A later round overwrites two of three keys, and deletes one in seven of
+ * those.
+ */
+async function writeRound(kv: Kv<string>, expected: ExpectedValues, round: number): Promise<void> {
   const writes = KEYS.map(async (key, i) => {
     if (round > 0 && i % 3 === 0) return;
     const isDeleted = round > 0 && i % 7 === 0;
     const value = Buffer.from(random.bytes(150)).toString('base64');
-    truth.set(key, isDeleted ? undefined : value);
+    expected.set(key, isDeleted ? undefined : value);
     await (isDeleted
       ? kv.delete(key, { consistency: 'ALL' })
       : kv.put(key, value, { consistency: 'ALL' }));
@@ -42,7 +48,7 @@ async function writeRound(kv: Kv<string>, truth: Truth, round: number): Promise<
 }
 
 /** Expects every key to be right or refused as damaged, and returns the latter. Nothing is retried. */
-async function refusedKeys(endpoint: string, truth: Truth): Promise<string[]> {
+async function refusedKeys(endpoint: string, expected: ExpectedValues): Promise<string[]> {
   const client = openUnaryClient(endpoint, PATIENT);
   const refused: string[] = [];
   try {
@@ -56,7 +62,7 @@ async function refusedKeys(endpoint: string, truth: Truth): Promise<string[]> {
         refused.push(key);
       } else {
         const value = found.found ? Buffer.from(found.value).toString() : undefined;
-        expect([key, value]).toEqual([key, truth.get(key)]);
+        expect([key, value]).toEqual([key, expected.get(key)]);
       }
     }
   } finally {
@@ -67,9 +73,9 @@ async function refusedKeys(endpoint: string, truth: Truth): Promise<string[]> {
 
 describe('a single node', () => {
   const root = tempFolder();
-  const [whole, data] = [join(root, 'whole'), join(root, 'data')];
-  const truth: Truth = new Map();
-  const older: Truth = new Map();
+  const [intactFolder, data] = [join(root, 'whole'), join(root, 'data')];
+  const expected: ExpectedValues = new Map();
+  const older: ExpectedValues = new Map();
   let endpoint = '';
 
   async function withNode<T>(folder: string, use: (kv: Kv<string>) => Promise<T>): Promise<T> {
@@ -80,40 +86,41 @@ describe('a single node', () => {
 
   function restore(): void {
     rmSync(data, { recursive: true, force: true });
-    cpSync(whole, data, { recursive: true, filter: (path) => !path.endsWith('ballast') });
+    cpSync(intactFolder, data, { recursive: true, filter: (path) => !path.endsWith('ballast') });
   }
 
   beforeAll(async () => {
     endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
-    await withNode(whole, (kv) => writeRound(kv, older, 0));
-    for (const [key, value] of older) truth.set(key, value);
-    await withNode(whole, (kv) => writeRound(kv, truth, 1));
-    await withNode(whole, async () => {});
+    await withNode(intactFolder, (kv) => writeRound(kv, older, 0));
+    for (const [key, value] of older) expected.set(key, value);
+    await withNode(intactFolder, (kv) => writeRound(kv, expected, 1));
+    await withNode(intactFolder, async () => {});
   });
 
   test('with any one bad block serves no older value, and loses only the keys of that block', async () => {
     const blocks: { name: string; block: TableBlock; keys: Buffer[] }[] = [];
-    for (const name of readdirSync(whole).filter((each) => each.endsWith('.ldb')))
-      await visitBlocks(join(whole, name), WHOLE_STORE, (keys, block) =>
+    for (const name of readdirSync(intactFolder).filter((each) => each.endsWith('.ldb')))
+      await visitBlocks(join(intactFolder, name), WHOLE_STORE, (keys, block) =>
         blocks.push({ name, block, keys: keys.map(stripKeySuffix) }),
       );
-    // Of the blocks with nothing but saved trees, one stands for all.
-    const firstOfTrees = blocks.find(({ keys }) => keys.every(isTree));
-    const tried = blocks.filter((each) => each === firstOfTrees || !each.keys.every(isTree));
+    // Many blocks hold only saved Merkle trees. Testing one of them is enough.
+    const firstOfTrees = blocks.find(({ keys }) => keys.every(isSavedTree));
+    const tried = blocks.filter((each) => each === firstOfTrees || !each.keys.every(isSavedTree));
     expect(tried.length).toBeGreaterThan(10);
-    let mistaken = 0;
+    let falsePositives = 0;
     for (const [i, { name, block, keys }] of tried.entries()) {
-      // One wrong byte loses nothing. With more, a block of several families costs the store.
+      // One wrong byte is corrected. Wider damage to a block with several key families would lose
+      // the whole store, so only the other blocks get it.
       const isWide = i % 2 === 0 && keys[0]?.[0] === keys.at(-1)?.[0];
       restore();
       spoil(join(data, name), block, isWide ? 8 : 1);
-      const refused = await withNode(data, () => refusedKeys(endpoint, truth));
+      const refused = await withNode(data, () => refusedKeys(endpoint, expected));
       const own = new Set(keys.map((key) => key.subarray(1).toString()));
       if (!isWide) expect(refused).toEqual([]);
-      mistaken += refused.filter((key) => !own.has(key)).length;
+      falsePositives += refused.filter((key) => !own.has(key)).length;
     }
-    // A Bloom filter mistakes a few of the keys between its own for them.
-    expect(mistaken).toBeLessThan(tried.length);
+    // A few other keys in a block's range are refused too, as false positives of its Bloom filter.
+    expect(falsePositives).toBeLessThan(tried.length);
   }, 200_000);
 
   test('with one wrong byte serves the last of several values in the block', async () => {
@@ -135,7 +142,7 @@ describe('a single node', () => {
     );
     for (const { path, block } of blocks) spoil(path, block);
     await withNode(data, async (kv) => {
-      expect(await refusedKeys(endpoint, truth)).toEqual([]);
+      expect(await refusedKeys(endpoint, expected)).toEqual([]);
       expect(await kv.counter('c').add()).toBe(1);
     });
   });
@@ -143,10 +150,10 @@ describe('a single node', () => {
   test('refuses the keys of a bad block over restarts, until an operator accepts their older values', async () => {
     restore();
     await damageBlock(data, 'key/050');
-    const refused = await withNode(data, () => refusedKeys(endpoint, truth));
+    const refused = await withNode(data, () => refusedKeys(endpoint, expected));
     expect(refused).toContain('key/050');
     await withNode(data, async (kv) => {
-      expect(await refusedKeys(endpoint, truth)).toEqual(refused);
+      expect(await refusedKeys(endpoint, expected)).toEqual(refused);
       await expect(kv.count('key/', { timeoutMs: 1_000 })).rejects.toThrow();
       const client = openUnaryClient(endpoint, PATIENT);
       const givenUp: string[] = [];
@@ -155,7 +162,7 @@ describe('a single node', () => {
         return givenUp.length === refused.length;
       }).finally(() => client.close());
       const left = new Map(
-        KEYS.map((key) => [key, (refused.includes(key) ? older : truth).get(key)]),
+        KEYS.map((key) => [key, (refused.includes(key) ? older : expected).get(key)]),
       );
       expect(await refusedKeys(endpoint, left)).toEqual([]);
       expect(await kv.count('key/')).toBe([...left.values()].filter(Boolean).length);
@@ -185,32 +192,32 @@ test('three nodes with a bad block each serve every key at once, and repair them
     // A node is ready with a majority, but a key that is damaged on one replica needs both others.
     await untilReady(nodes.map((node, i) => ({ id: `n${i + 1}`, status: () => node.status() })));
   };
-  const truth: Truth = new Map();
+  const expected: ExpectedValues = new Map();
   for (const round of [0, 1]) {
     await restart();
     await using writer = await connect({ endpoints, ...PATIENT });
-    await writeRound(writer, truth, round);
+    await writeRound(writer, expected, round);
   }
   const damaged = ['key/050', 'key/112', 'key/175'];
   await restart(damaged);
-  // Again, before anything is repaired.
+  // Restart again before anything is repaired.
   await restart();
 
   await using kv = await connect({ endpoints, ...PATIENT });
-  const expectTruth = async (consistency: 'ONE' | 'ALL') =>
+  const expectAllValues = async (consistency: 'ONE' | 'ALL') =>
     expect(await Promise.all(KEYS.map((key) => kv.get(key, { consistency })))).toEqual(
-      KEYS.map((key) => truth.get(key)),
+      KEYS.map((key) => expected.get(key)),
     );
-  expect(await refusedKeys(endpoints[0] as string, truth)).toEqual([]);
-  const present = [...truth].filter(([, value]) => value !== undefined);
+  expect(await refusedKeys(endpoints[0] as string, expected)).toEqual([]);
+  const present = [...expected].filter(([, value]) => value !== undefined);
   const scanned: [string, string][] = [];
   for await (const { keyText, value } of kv.scan({ prefix: 'key/' }))
     scanned.push([keyText, value]);
   expect(scanned).toEqual(present);
-  await expectTruth('ONE');
+  await expectAllValues('ONE');
   for (const [i, key] of damaged.entries()) {
     await kv.put(key, 'new', { consistency: i === 0 ? 'QUORUM' : 'LINEARIZABLE' });
-    truth.set(key, 'new');
+    expected.set(key, 'new');
   }
 
   const clients = endpoints.map((endpoint) => openUnaryClient(endpoint, PATIENT));
@@ -225,5 +232,5 @@ test('three nodes with a bad block each serve every key at once, and repair them
   skippedMs = MAX_TIMEOUT_MS;
   await untilEach('repaired them', (count) => count === 0);
   for (const id of ids) expect(readdirSync(join(root, id)).join()).not.toContain('damaged-');
-  await expectTruth('ALL');
+  await expectAllValues('ALL');
 }, 120_000);

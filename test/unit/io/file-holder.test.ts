@@ -31,8 +31,9 @@ describe.runIf(process.platform === 'linux')('the file holder', () => {
     expect(listOpen()).toEqual([]);
   });
 
-  test('uses only what LevelDB leaves of a fifth of the handles, for the newest files', async () => {
+  test('holds the newest files, within the fifth of the handles that it shares with LevelDB', async () => {
     const { listOpen, holder } = createHolder();
+    // A fifth is 6 handles. LevelDB may need 4 for the files, which leaves 2.
     await holder.update(30);
     expect(listOpen()).toEqual(DATA_FILES.slice(2));
     await holder.update(15);

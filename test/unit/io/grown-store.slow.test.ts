@@ -1,3 +1,6 @@
+// Once a store is larger than a few write buffers, it reads a key with an iterator if the caller
+// knows the first bytes of its value. See "Point reads" in src/io/README.md.
+
 import { randomBytes } from 'node:crypto';
 import { readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -15,11 +18,11 @@ import { tempFolder } from '../../support/temp-folder.js';
 
 const MB = 1024 * 1024;
 const KEYS = 1_000;
-/** The store has about 1 MB. That is many of these write buffers, and less than one of those. */
+/** The store has about 1 MB, so it counts as large with GROWN, and as small with SMALL. */
 const [GROWN, SMALL] = [{ writeBufferBytes: 64 * 1024 }, { writeBufferBytes: 16 * MB }];
 /** Keeps all writes of a test in the memtable. */
 const GROWN_WITH_LARGE_BUFFER = { ...SMALL, grownBytes: 0 };
-const BEYOND = Buffer.alloc(8, 0xff);
+const AFTER_ALL_KEYS = Buffer.alloc(8, 0xff);
 
 /** Not UTF-8, so a detour through text would change it. */
 const keyOf = (i: number) => Buffer.of(1, 0xff, i >> 8, i & 0xff);
@@ -34,12 +37,13 @@ const indexed: ExpectedPrefix = (key) => newest[Buffer.from(key).readUInt16BE(2)
 const unindexed: ExpectedPrefix = () => undefined;
 const INDEXES = [
   ['in the key index', indexed],
-  ['beyond the key index', unindexed],
+  ['missing from the key index', unindexed],
 ] as const;
 
 /**
- * The compactions since the last opening. They show the work of iterators too: LevelDB compacts the
- * upper table once iterators have stepped over about 100 MiB of entries in its range.
+ * Counts the compactions since the store was opened. The count also reveals wasted work of
+ * iterators: LevelDB compacts the upper table once they have stepped over about 100 MiB of entries
+ * in its range.
  */
 async function countCompactions(): Promise<number> {
   return (await readFile(join(folder, 'LOG'), 'utf8')).split('Compacting ').length - 1;
@@ -53,14 +57,14 @@ beforeEach(async () => {
   await database.open();
   const put = (i: number) => ({ type: 'put' as const, key: keyOf(i), value: newest[i] as Buffer });
   await database.batch(Array.from({ length: KEYS }, (_, i) => put(i)));
-  await database.compactRange(BEYOND, BEYOND);
+  await database.compactRange(AFTER_ALL_KEYS, AFTER_ALL_KEYS);
   const changes = database.batch();
   for (let i = 0; i < KEYS; i += 10) {
     changes.put(keyOf(i), (newest[i] = randomBytes(10))).del(keyOf(i + 1));
     newest[i + 1] = undefined;
   }
   await changes.write();
-  await database.compactRange(BEYOND, BEYOND);
+  await database.compactRange(AFTER_ALL_KEYS, AFTER_ALL_KEYS);
   const [upper] = parseTables(database.getProperty('leveldb.sstables'));
   upperTable = join(folder, formatFileName(upper?.number as number, 'ldb'));
   await database.close();
@@ -71,7 +75,7 @@ afterEach(async () => {
   vi.restoreAllMocks();
 });
 
-describe('a store of many write buffers', () => {
+describe('a large store', () => {
   test('finds the newest value of each key, and none for absent and deleted ones', async () => {
     const store = await openLevelStore(folder, GROWN);
     expect(await store.getMany(ALL_KEYS, indexed)).toEqual(newest);
@@ -92,7 +96,7 @@ describe('a store of many write buffers', () => {
     await store.close();
   });
 
-  test('is not rewritten by reads, as a small one is', async () => {
+  test('is not compacted because of reads, unlike a small store', async () => {
     const compactionsBy = async (options: typeof GROWN): Promise<number> => {
       const store = await openLevelStore(folder, options);
       for (let round = 0; round < 3; round++) await store.getMany(ALL_KEYS, indexed);
@@ -137,7 +141,7 @@ describe('a store of many write buffers', () => {
     },
   );
 
-  test('caches the block of a large neighbour that an iterator has decompressed', async () => {
+  test('caches the block of a large neighboring value that an iterator has decompressed', async () => {
     const batch = vi.spyOn(Level.prototype, 'batch');
     const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
     await store
@@ -146,7 +150,7 @@ describe('a store of many write buffers', () => {
       .put(Buffer.of(2), Buffer.alloc(MB))
       .commit({ sync: false });
     const database = batch.mock.contexts[0] as Database;
-    await database.compactRange(BEYOND, BEYOND);
+    await database.compactRange(AFTER_ALL_KEYS, AFTER_ALL_KEYS);
     const cachedMegabytes = () =>
       Math.round(Number(database.getProperty('leveldb.approximate-memory-usage' as never)) / MB);
     await store.getMany([keyOf(5)], unindexed);
@@ -157,7 +161,7 @@ describe('a store of many write buffers', () => {
   });
 
   test.each(INDEXES)(
-    'fails a read %s rather than answer from below a table that it cannot open',
+    'fails the read of a key %s if a table cannot be opened, instead of returning an older value',
     async (_, index) => {
       const store = await openLevelStore(folder, GROWN);
       await rm(upperTable);
@@ -168,7 +172,7 @@ describe('a store of many write buffers', () => {
   );
 
   test.each(INDEXES)(
-    'fails a read %s whose table is damaged, and reports the damage',
+    'fails the read of a key %s if its table is damaged, and reports the damage',
     async (_, index) => {
       const reasons: string[] = [];
       const store = await openLevelStore(folder, {
@@ -182,7 +186,7 @@ describe('a store of many write buffers', () => {
     },
   );
 
-  test('answers a key that lies beside damage, and reports the damage', async () => {
+  test('answers for a key next to a damaged table, and reports the damage', async () => {
     const reasons: string[] = [];
     const store = await openLevelStore(folder, { ...GROWN, onDamage: (why) => reasons.push(why) });
     await writeFile(upperTable, (await readFile(upperTable)).fill(0));
@@ -198,19 +202,19 @@ describe('a store of many write buffers', () => {
     expect(found).toEqual(newest);
   });
 
-  test('gives back the memory of what it has read', async () => {
+  test('frees the memory of the values that it has read', async () => {
     const store = await openLevelStore(folder, GROWN);
     await store
       .batch()
       .put(keyOf(0), (newest[0] = randomBytes(MB)))
       .commit({ sync: false });
     const before = anonymousMemoryBytes();
-    let most = before;
+    let peak = before;
     for (let i = 0; i < 300; i++) {
       await store.getMany([keyOf(0)], indexed);
-      most = Math.max(most, anonymousMemoryBytes());
+      peak = Math.max(peak, anonymousMemoryBytes());
     }
     await store.close();
-    expect(most - before).toBeLessThan(120 * MB);
+    expect(peak - before).toBeLessThan(120 * MB);
   });
 });

@@ -2,10 +2,11 @@ import { expect, test } from 'vitest';
 import { lacksInodes } from '../../../src/io/level/inodes.js';
 
 test.each([
-  ['has space and no inodes', { files: 1_000, ffree: 0, bavail: 1e6 }, true],
-  ['has both', { files: 1_000, ffree: 100, bavail: 1e6 }, false],
-  ['does not count inodes', { files: 0, ffree: 0, bavail: 1e6 }, false],
-  ['has no space to make inodes from', { files: 1_000, ffree: 0, bavail: 5 }, false],
-])('whether inodes are the problem of a disk that %s', (_, disk, expected) => {
-  expect(lacksInodes({ ...disk, bsize: 4_096 })).toBe(expected);
+  { disk: 'space but no free inodes', files: 1_000, ffree: 0, bavail: 1e6, expected: true },
+  { disk: 'space and free inodes', files: 1_000, ffree: 100, bavail: 1e6, expected: false },
+  { disk: 'no limit on inodes', files: 0, ffree: 0, bavail: 1e6, expected: false },
+  { disk: 'neither space nor free inodes', files: 1_000, ffree: 0, bavail: 5, expected: false },
+])('lacksInodes is $expected for a disk with $disk', ({ files, ffree, bavail, expected }) => {
+  // As in `statfs`: all inodes, free inodes, free blocks, and the size of a block.
+  expect(lacksInodes({ files, ffree, bavail, bsize: 4_096 })).toBe(expected);
 });

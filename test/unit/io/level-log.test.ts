@@ -1,3 +1,7 @@
+// Tests how a write-ahead log is classified before LevelDB opens it. A log is *torn* if a crash may
+// have interrupted its last write, which loses nothing that was synced. It is *damaged* if synced
+// writes are lost.
+
 import { cp, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import * as fc from 'fast-check';
@@ -8,7 +12,10 @@ import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-const SEED = { seed: 4, numRuns: 300 };
+const BLOCK_BYTES = 32_768;
+const SECTOR_BYTES = 512;
+const RECORD_HEADER_BYTES = 7;
+const FC_OPTIONS = { seed: 4, numRuns: 300 };
 
 function inspectLog(log: Uint8Array): LogCondition {
   for (const batches = parseLog(log); ;) {
@@ -24,16 +31,16 @@ test.each([
   ['ascending bytes', Uint8Array.from({ length: 32 }, (_, i) => i), 0x46dd794e],
   ['descending bytes', Uint8Array.from({ length: 32 }, (_, i) => 31 - i), 0x113fdb5c],
   ['nothing', new Uint8Array(0), 0],
-])('the CRC32C of %s is the one of the standard', (_, bytes, crc) => {
+])('the CRC32C of %s matches the standard', (_, bytes, crc) => {
   expect(crc32c(bytes)).toBe(crc);
 });
 
-describe('the log of a LevelDB', () => {
+describe('a write-ahead log', () => {
   let folder = '';
   let logFile = '';
   let log: Buffer;
-  /** Where batches end: at each of these a log may stop without being torn. */
-  const ends = new Set<number>([0]);
+  /** The offsets at which batches end. A log that stops at one of them is not torn. */
+  const batchEnds = new Set<number>([0]);
 
   beforeAll(async () => {
     folder = tempFolder();
@@ -48,15 +55,15 @@ describe('the log of a LevelDB', () => {
         .batch()
         .put(Buffer.from(`k${i}`), random.bytes(bytes))
         .commit({ sync: true });
-      ends.add((await readFile(logFile)).length);
+      batchEnds.add((await readFile(logFile)).length);
     }
     log = await readFile(logFile);
-    // As a crash leaves it: a closed one is the same, byte for byte.
+    // The log was read while the store was open, so it is as a crash would leave it.
     await store.close();
   });
 
-  test('is intact as LevelDB wrote it, and empty', () => {
-    expect(log.length).toBeGreaterThan(4 * 32_768);
+  test('is intact as LevelDB wrote it, and if it is empty', () => {
+    expect(log.length).toBeGreaterThan(4 * BLOCK_BYTES);
     expect(inspectLog(log)).toBe('intact');
     expect(inspectLog(new Uint8Array(0))).toBe('intact');
   });
@@ -70,12 +77,12 @@ describe('the log of a LevelDB', () => {
         if (isUnused(log, at)) expect(inspectLog(flipped)).toBe('intact');
         else expect(inspectLog(flipped)).toBe('damaged');
       }),
-      SEED,
+      FC_OPTIONS,
     );
   });
 
   test('is damaged by a flipped bit in its last record too, the length included', () => {
-    const lastAt = [...ends].sort((a, b) => a - b).at(-2) ?? 0;
+    const lastAt = [...batchEnds].sort((a, b) => a - b).at(-2) ?? 0;
     for (let at = lastAt; at < log.length; at++) {
       for (let bit = 0; bit < 8; bit++) {
         const flipped = Buffer.from(log);
@@ -85,40 +92,43 @@ describe('the log of a LevelDB', () => {
     }
   });
 
-  test('is no worse than torn when it ends anywhere, with or without zeros behind', () => {
+  test('is at worst torn if it is cut off anywhere, with or without trailing zeros', () => {
     fc.assert(
       fc.property(fc.nat(log.length), fc.nat(3), (end, zeroSectors) => {
         const cut = log.subarray(0, end);
-        expect(inspectLog(cut)).toBe(ends.has(end) ? 'intact' : 'torn');
+        expect(inspectLog(cut)).toBe(batchEnds.has(end) ? 'intact' : 'torn');
         if (zeroSectors === 0) return;
-        // The file was made longer, and the sectors behind the last that was written never were.
-        const written = Math.floor(end / 512) * 512;
-        const extended = Buffer.alloc(written + 512 * zeroSectors);
+        // The file was extended, but its last sectors were never written.
+        const written = Math.floor(end / SECTOR_BYTES) * SECTOR_BYTES;
+        const extended = Buffer.alloc(written + SECTOR_BYTES * zeroSectors);
         log.copy(extended, 0, 0, written);
         expect(inspectLog(extended)).toBe('torn');
       }),
-      SEED,
+      FC_OPTIONS,
     );
   });
 
-  test('is torn when zeros begin anywhere in its last batch, also right behind the one before', () => {
-    const lastAt = [...ends].sort((a, b) => a - b).at(-2) ?? 0;
+  test('is torn if it is all zeros from any byte of its last batch on', () => {
+    const lastAt = [...batchEnds].sort((a, b) => a - b).at(-2) ?? 0;
     for (let from = lastAt; from < log.length - 1; from++)
       expect(inspectLog(Buffer.from(log).fill(0, from)), `from byte ${from}`).toBe('torn');
   });
 
   test('is torn when the sectors of its last batch have reached the disk out of order', () => {
-    const [from = 0, to = 0] = [...ends].sort((a, b) => a - b).slice(30, 32);
+    const [from = 0, to = 0] = [...batchEnds].sort((a, b) => a - b).slice(30, 32);
     expect(to - from).toBeGreaterThan(80_000);
-    const sectors = fc.integer({ min: Math.floor(from / 512), max: Math.floor(to / 512) - 1 });
+    const sectors = fc.integer({
+      min: Math.floor(from / SECTOR_BYTES),
+      max: Math.floor(to / SECTOR_BYTES) - 1,
+    });
     fc.assert(
       fc.property(fc.array(sectors, { minLength: 1 }), (missing) => {
         const holed = Buffer.from(log.subarray(0, to));
         for (const sector of missing)
-          holed.fill(0, Math.max(512 * sector, from), 512 * (sector + 1));
+          holed.fill(0, Math.max(SECTOR_BYTES * sector, from), SECTOR_BYTES * (sector + 1));
         expect(inspectLog(holed)).toBe('torn');
       }),
-      SEED,
+      FC_OPTIONS,
     );
   });
 
@@ -132,63 +142,63 @@ describe('the log of a LevelDB', () => {
           'damaged',
         );
       }),
-      SEED,
+      FC_OPTIONS,
     );
   });
 
   describe('in a folder', () => {
     let copy = '';
     const opener = () => createLevelStoreOpener(copy);
-    const copied = () => join(copy, logFile.slice(folder.length + 1));
+    const copiedLog = () => join(copy, logFile.slice(folder.length + 1));
 
     beforeAll(async () => {
       copy = tempFolder();
     });
 
-    const begin = async () => {
+    const restoreCopy = async () => {
       await rm(copy, { recursive: true, force: true });
       await cp(folder, copy, { recursive: true });
     };
 
-    test('is verified before it is opened: torn is intact, and so is no folder at all', async () => {
-      await begin();
+    test('counts as intact if it is torn, or if the folder is missing', async () => {
+      await restoreCopy();
       expect(await opener().verify()).toBe('intact');
-      await truncate(copied(), log.length - 3);
+      await truncate(copiedLog(), log.length - 3);
       expect(await opener().verify()).toBe('intact');
       await rm(copy, { recursive: true });
       expect(await opener().verify()).toBe('intact');
     });
 
-    test('that is damaged stays so when it has been opened, until the damage is accepted', async () => {
-      await begin();
+    test('stays damaged after the store has been opened, until the damage is accepted', async () => {
+      await restoreCopy();
       const damaged = Buffer.from(log);
       damaged.writeUInt8(damaged.readUInt8(5_000) ^ 1, 5_000);
-      await writeFile(copied(), damaged);
+      await writeFile(copiedLog(), damaged);
       expect(await opener().verify()).toBe('damaged');
-      // LevelDB opens it without a word, and the log is gone.
+      // LevelDB reports no error, and deletes the log.
       await (await opener().open()).close();
       expect(await opener().verify()).toBe('damaged');
       await opener().acceptDamage();
       expect(await opener().verify()).toBe('intact');
     });
 
-    test('may be torn only if it is the last one', async () => {
-      await begin();
-      await truncate(copied(), log.length - 3);
+    test('may be torn only if no later log has writes', async () => {
+      await restoreCopy();
+      await truncate(copiedLog(), log.length - 3);
       await writeFile(join(copy, '000999.log'), '');
       expect(await opener().verify()).toBe('intact');
-      await writeFile(join(copy, '000999.log'), log.subarray(0, [...ends][1]));
+      await writeFile(join(copy, '000999.log'), log.subarray(0, [...batchEnds][1]));
       expect(await opener().verify()).toBe('damaged');
     });
   });
 });
 
-/** Whether the byte lies in what is left of a block and too short for a header. */
+/** Whether the byte is in the padding at the end of a block, which is too short for a record. */
 function isUnused(log: Buffer, at: number): boolean {
-  const blockStart = at - (at % 32_768);
+  const blockStart = at - (at % BLOCK_BYTES);
   let next = blockStart;
-  while (next + 7 <= Math.min(blockStart + 32_768, log.length)) {
-    next += 7 + log.readUInt16LE(next + 4);
+  while (next + RECORD_HEADER_BYTES <= Math.min(blockStart + BLOCK_BYTES, log.length)) {
+    next += RECORD_HEADER_BYTES + log.readUInt16LE(next + 4);
     if (at < next) return false;
   }
   return true;

@@ -1,3 +1,6 @@
+// Tests the two kinds of LevelDB memory that lie outside its caches: write buffers, which an open
+// view keeps in memory, and the filters and indexes of open tables.
+
 import { randomBytes } from 'node:crypto';
 import { readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -14,43 +17,47 @@ const KIB = 1024;
 
 const keyOf = (i: number) => Buffer.from(String(i).padStart(1_000, '0'));
 
-/** Writes to a new log until a flush is due or LevelDB's own limit of 1,000 is reached. */
-function fill(buffers: WriteBuffers, logPath: string): number {
+/**
+ * Writes to a new buffer until its flush is due or it has its usual size of 1,000 bytes, and
+ * returns its size.
+ */
+function fillUntilFlush(buffers: WriteBuffers, logPath: string): number {
   let bytes = 1;
   while (!buffers.recordWritten(logPath, 1) && bytes < 1_000) bytes++;
   return bytes;
 }
 
-test('write buffers get half of what views leave of their budget', () => {
+test('a write buffer is flushed at half of the budget that views have not pinned', () => {
   const folder = tempFolder();
   const buffers = new WriteBuffers(1_000);
   let logs = 0;
-  const next = () => fill(buffers, join(folder, `${++logs}.log`));
-  expect([next(), next()]).toEqual([1_000, 1_000]);
+  const fillNextBuffer = () => fillUntilFlush(buffers, join(folder, `${++logs}.log`));
+  expect([fillNextBuffer(), fillNextBuffer()]).toEqual([1_000, 1_000]);
 
-  // Two views of the same buffer pin it once.
+  // The budget is 2,500 bytes. Two views of the same buffer pin it once: (2,500 - 1,000) / 2.
   const unpins = [buffers.pin(), buffers.pin()];
-  expect([next(), next()]).toEqual([750, 750]);
+  expect([fillNextBuffer(), fillNextBuffer()]).toEqual([750, 750]);
+  // A third view pins a buffer of 750 bytes too.
   unpins.push(buffers.pin());
-  expect(next()).toBe(375);
+  expect(fillNextBuffer()).toBe(375);
   for (const unpin of unpins) unpin();
-  expect([next(), next()]).toEqual([1_000, 1_000]);
+  expect([fillNextBuffer(), fillNextBuffer()]).toEqual([1_000, 1_000]);
 
-  // A buffer whose log still exists is being flushed.
+  // The previous buffer is still being flushed if its log exists. A view then pins two buffers.
   const flushing = join(folder, `${logs - 1}.log`);
   writeFileSync(flushing, '');
   buffers.pin();
   rmSync(flushing);
-  expect(next()).toBe(250);
+  expect(fillNextBuffer()).toBe(250);
 });
 
 test.each([0, 1])(
-  'a store flushes early while a view pins a buffer, after %i failures',
+  'a store flushes early while a view pins a buffer, and retries a failed flush (failures: %i)',
   async (failures) => {
     const folder = tempFolder();
     const store = await openLevelStore(folder, { writeBufferBytes: 256 * KIB });
     let keys = 0;
-    /** Returns the number of writes up to the first in the next log. */
+    /** Writes values of 8 KiB until LevelDB starts a new buffer, and returns their number. */
     const fillBuffer = async (): Promise<number> => {
       const [log, first] = [await findNewestLog(folder), keys];
       while ((await findNewestLog(folder)) === log) {
@@ -59,6 +66,7 @@ test.each([0, 1])(
       }
       return keys - first;
     };
+    // A whole buffer takes about 32 writes, and three quarters of one about 24.
     const view = store.view();
     expect(await fillBuffer()).toBeGreaterThan(30);
     const flush = vi.spyOn(LevelDB.prototype, 'compactRange');
@@ -72,7 +80,7 @@ test.each([0, 1])(
   },
 );
 
-test('the memory of tables is that of their filters and uncompressed indexes', async () => {
+test('the memory of the tables is the size of their filters and uncompressed indexes', async () => {
   const folder = tempFolder();
   const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
   await database.open();
@@ -86,7 +94,8 @@ test('the memory of tables is that of their filters and uncompressed indexes', a
 
   const memory = new TableMemory(folder, new ReadScheduler(() => 1));
   await memory.measure();
-  // For a block: the key, about 22 bytes around it, a filter of 9, and two or three offsets of 4.
+  // Each block takes its key (1,000 bytes), about 22 bytes for the rest of its index entry, a
+  // filter of 9 bytes, and two or three offsets of 4 bytes.
   expect(memory.bytes / 200).toBeGreaterThan(1_030);
   expect(memory.bytes / 200).toBeLessThan(1_045);
 

@@ -1,3 +1,6 @@
+// Tests the checks and repairs that run when a LevelDB store is opened. Each test starts with a
+// copy of the same store, and damages its files as a crash or a bad disk would.
+
 import { once } from 'node:events';
 import {
   appendFile,
@@ -37,24 +40,24 @@ const VALUES = KEYS.map((_, i) =>
 let root = '';
 let folder = '';
 
-const fileLike = async (name: RegExp): Promise<string> =>
+const findLastFile = async (name: RegExp): Promise<string> =>
   join(folder, (await readdir(folder)).sort().findLast((each) => name.test(each)) ?? 'none');
 
-/** How many keys have their last value. */
-async function rightKeys(): Promise<number> {
+/** Opens the store, and counts the keys that have their latest value. */
+async function countIntactKeys(): Promise<number> {
   const store = await openLevelStore(folder);
   const found = await store.getMany(KEYS);
   await store.close();
   return found.filter((value, i) => value && VALUES[i]?.equals(value)).length;
 }
 
-async function change(path: string, how: (bytes: Buffer) => unknown): Promise<void> {
+async function editFile(path: string, how: (bytes: Buffer) => unknown): Promise<void> {
   const bytes = await readFile(path);
   how(bytes);
   await writeFile(path, bytes);
 }
 
-const flip = (bytes: Buffer, bit: number) =>
+const flipBit = (bytes: Buffer, bit: number) =>
   bytes.writeUInt8(bytes.readUInt8(bit >>> 3) ^ (1 << (bit & 7)), bit >>> 3);
 
 /** Two tables, of old and of new values, and a log with the last hundred keys. */
@@ -83,14 +86,14 @@ async function restore(): Promise<void> {
 
 beforeEach(restore);
 
-describe('a folder that a node has', () => {
+describe('a folder that a node has locked', () => {
   test('is refused under every other spelling of its path, until it is released', async () => {
     const lock = await lockFolder(folder);
     await symlink(folder, join(root, 'link'));
     for (const path of [folder, `${folder}/`, `${folder}/../data`, join(root, 'link')])
       await expect(openLevelStore(path)).rejects.toMatchObject({ reason: 'locked' });
     await lock.release();
-    expect(await rightKeys()).toBe(600);
+    expect(await countIntactKeys()).toBe(KEYS.length);
   });
 
   test('is refused to another thread, and is free again when the thread that has it ends', async () => {
@@ -112,14 +115,14 @@ describe('a folder that a node has', () => {
     expect(await ask()).toBe('has it');
     await expect(lockFolder(folder)).rejects.toMatchObject({ reason: 'locked' });
     await worker.terminate();
-    expect(await rightKeys()).toBe(600);
+    expect(await countIntactKeys()).toBe(KEYS.length);
   });
 });
 
 /** As if the process had died right after an opening that skipped the log. */
 async function skipLog(): Promise<void> {
   await linkOrRestoreLogs(folder);
-  const log = await fileLike(/\.log$/);
+  const log = await findLastFile(/\.log$/);
   await rm(log);
   await writeFile(log, '');
   const level = new Level(folder);
@@ -130,7 +133,7 @@ async function skipLog(): Promise<void> {
 describe('a log that LevelDB has skipped and deleted', () => {
   test('is replayed by the next opening', async () => {
     await skipLog();
-    expect(await rightKeys()).toBe(600);
+    expect(await countIntactKeys()).toBe(KEYS.length);
     expect((await readdir(folder)).filter((name) => name.endsWith('.kept'))).toEqual([]);
   });
 
@@ -145,7 +148,7 @@ describe('a log that LevelDB has skipped and deleted', () => {
   });
 });
 
-test('a log that got its second name while another node had the store is not replayed', async () => {
+test('a backup link to a log is not replayed if it was made while another node had the store open', async () => {
   const store = await openLevelStore(folder);
   await store
     .batch()
@@ -170,12 +173,12 @@ test('a log that got its second name while another node had the store is not rep
 
 describe('a manifest', () => {
   test('is found if a power failure has kept only the deletion of the old log', async () => {
-    const [current, manifest] = [join(folder, 'CURRENT'), await fileLike(/^MANIFEST/)];
+    const [current, manifest] = [join(folder, 'CURRENT'), await findLastFile(/^MANIFEST/)];
     const before = [await readFile(current), await readFile(manifest)] as const;
     await (await openLevelStore(folder)).close();
     await writeFile(current, before[0]);
     await writeFile(manifest, before[1]);
-    expect(await rightKeys()).toBe(600);
+    expect(await countIntactKeys()).toBe(KEYS.length);
   });
 
   test.each([
@@ -188,36 +191,36 @@ describe('a manifest', () => {
       Buffer.concat([Buffer.from('01020304140001', 'hex'), Buffer.alloc(40)]),
     ],
   ])('with %s behind its last edit loses nothing', async (_, tail) => {
-    await appendFile(await fileLike(/^MANIFEST/), tail);
-    expect(await rightKeys()).toBe(600);
+    await appendFile(await findLastFile(/^MANIFEST/), tail);
+    expect(await countIntactKeys()).toBe(KEYS.length);
   });
 
-  test('with any flipped bit is called corrupt, and never opens with less', async () => {
-    const { size } = await stat(await fileLike(/^MANIFEST/));
+  test('with any flipped bit is reported as corrupt, and never opens with missing keys', async () => {
+    const { size } = await stat(await findLastFile(/^MANIFEST/));
     const isRefused = fc.asyncProperty(fc.nat(8 * size - 1), async (bit) => {
       await restore();
-      await change(await fileLike(/^MANIFEST/), (bytes) => flip(bytes, bit));
-      await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+      await editFile(await findLastFile(/^MANIFEST/), (bytes) => flipBit(bytes, bit));
+      await expect(countIntactKeys()).rejects.toMatchObject({ reason: 'corrupt' });
     });
     await fc.assert(isRefused, { seed: 1, numRuns: 40 });
   });
 
   test('is found if a power failure has undone the rename of CURRENT', async () => {
     await writeFile(join(folder, 'CURRENT'), 'MANIFEST-000002\n');
-    expect(await rightKeys()).toBe(600);
+    expect(await countIntactKeys()).toBe(KEYS.length);
   });
 
-  test('of a first opening that a power failure has ended does not need an operator', async () => {
+  test('that a power failure has left empty at the first opening counts as a new store', async () => {
     await rm(folder, { recursive: true });
     await mkdir(folder);
     await writeFile(join(folder, 'CURRENT'), 'MANIFEST-000001\n');
     await writeFile(join(folder, 'MANIFEST-000001'), '');
     expect(await createLevelStoreOpener(folder).verify()).toBe('intact');
-    expect(await rightKeys()).toBe(0);
+    expect(await countIntactKeys()).toBe(0);
   });
 });
 
-const mend = (replace: ReplaceLostEntries) =>
+const repair = (replace: ReplaceLostEntries) =>
   createLevelStoreOpener(folder).repairBlocks?.(replace);
 
 describe('a table', () => {
@@ -230,31 +233,32 @@ describe('a table', () => {
   };
 
   /** Expects every key to have its last value or LOST, and counts the latter. */
-  async function lostKeys(): Promise<number> {
+  async function countLostKeys(): Promise<number> {
     const store = await openLevelStore(folder);
     const found = await store.getMany(KEYS);
     await store.close();
     const lost = found.filter((value) => value && LOST.equals(value)).length;
-    expect(lost + (await rightKeys())).toBe(600);
+    expect(lost + (await countIntactKeys())).toBe(KEYS.length);
     return lost;
   }
 
-  test('in which any bit has flipped is refused, and mending shows no older value', async () => {
-    const { size } = await stat(await fileLike(/\.ldb$/));
+  test('with any flipped bit is refused, and shows no older value after its repair', async () => {
+    const { size } = await stat(await findLastFile(/\.ldb$/));
     // The filter lies near the end, before the index.
     const bit = fc.nat(8 * (size - 1_200));
-    const isMended = fc.asyncProperty(bit, async (at) => {
+    const isRepaired = fc.asyncProperty(bit, async (at) => {
       await restore();
-      await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, at));
-      await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
-      expect(await mend(markLost)).toBe(true);
-      expect(await lostKeys()).toBeLessThanOrEqual(11);
+      await editFile(await findLastFile(/\.ldb$/), (bytes) => flipBit(bytes, at));
+      await expect(countIntactKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+      expect(await repair(markLost)).toBe(true);
+      // A block of 4 KiB holds about ten values of 400 bytes.
+      expect(await countLostKeys()).toBeLessThanOrEqual(11);
     });
-    await fc.assert(isMended, { seed: 1, numRuns: 10 });
+    await fc.assert(isRepaired, { seed: 1, numRuns: 10 });
   });
 
   test('with one wrong byte in its data, index or footer is restored exactly', async () => {
-    const table = await fileLike(/\.ldb$/);
+    const table = await findLastFile(/\.ldb$/);
     const whole = await readFile(table);
     const kinds = new Set<string>();
     const fromEnd = fc.oneof(fc.nat(47), fc.nat(1_000), fc.nat(whole.length - 1));
@@ -279,8 +283,8 @@ describe('a table', () => {
   });
 
   test('is not corrected if the entries of the block do not confirm it', async () => {
-    const table = await fileLike(/\.ldb$/);
-    await change(table, (bytes) => flip(bytes, 80_000));
+    const table = await findLastFile(/\.ldb$/);
+    await editFile(table, (bytes) => flipBit(bytes, 80_000));
     expect(await correctTable(table, () => false)).toBe(false);
     expect(await findBadBlocks(table)).toHaveLength(1);
   });
@@ -289,71 +293,75 @@ describe('a table', () => {
     const [older = '', newer = ''] = (await readdir(folder))
       .filter((name) => name.endsWith('.ldb'))
       .sort();
-    await change(join(folder, older), (bytes) => flip(bytes, 800));
-    await change(join(folder, newer), (bytes) => flip(bytes, 8 * (bytes.length - 1_400)));
+    await editFile(join(folder, older), (bytes) => flipBit(bytes, 800));
+    await editFile(join(folder, newer), (bytes) => flipBit(bytes, 8 * (bytes.length - 1_400)));
     expect(await findBadBlocks(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
-    await mend(markLost);
-    expect(await lostKeys()).toBe(0);
+    await repair(markLost);
+    expect(await countLostKeys()).toBe(0);
   });
 
   test.each([
-    ['before the replacements are noted', false],
+    ['before the replacements are saved', false],
     ['before the blocks are emptied', true],
-  ])('is mended by the next start, if the process ends %s', async (_, isNoted) => {
-    const table = await fileLike(/\.ldb$/);
-    await change(table, (bytes) => flip(bytes, 80_000));
-    await expect(mend(() => Promise.reject(new Error('killed')))).rejects.toThrow('killed');
-    if (isNoted) {
+  ])('is repaired by the next start if the process ends %s', async (_, isPlanSaved) => {
+    const table = await findLastFile(/\.ldb$/);
+    await editFile(table, (bytes) => flipBit(bytes, 80_000));
+    await expect(repair(() => Promise.reject(new Error('killed')))).rejects.toThrow('killed');
+    if (isPlanSaved) {
       const unreadable = await readFile(table);
-      await mend(markLost);
+      await repair(markLost);
       await writeFile(table, unreadable);
     }
-    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
-    // What was noted first stands, because a later attempt may see less of the damage.
+    await expect(countIntactKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+    // The replacements that were saved first must win, because a later attempt may see less of the
+    // damage.
     const markOld: ReplaceLostEntries = async (damage) =>
       (await markLost(damage)).map(([key]) => [key, Buffer.from('old')]);
-    await mend(isNoted ? markOld : markLost);
-    expect(await lostKeys()).toBeGreaterThan(0);
+    await repair(isPlanSaved ? markOld : markLost);
+    expect(await countLostKeys()).toBeGreaterThan(0);
   });
 
-  test('that is mended can be compacted, and its replacements are written only once', async () => {
-    await change(await fileLike(/\.ldb$/), (bytes) => flip(bytes, 80_000));
-    await mend(markLost);
+  test('that has been repaired can be compacted, and its replacements are written only once', async () => {
+    await editFile(await findLastFile(/\.ldb$/), (bytes) => flipBit(bytes, 80_000));
+    await repair(markLost);
     const store = await openLevelStore(folder);
     const batch = store.batch();
     for (let i = 0; i < 100; i++) batch.put(KEYS[i] as Buffer, VALUES[i] as Buffer);
     await batch.commit({ sync: true });
     for (let next = await store.compact(); next !== undefined;) next = await store.compact(next);
     await store.close();
-    expect(await lostKeys()).toBe(0);
+    expect(await countLostKeys()).toBe(0);
   });
 
   test.each([
     ['a sector of data', 10_000, 10_512],
     ['its index', -300, -100],
     ['its footer', -48, -40],
-  ])('that has lost %s is named, and the rest can be salvaged', async (what, from, to) => {
-    const table = await fileLike(/\.ldb$/);
-    await change(table, (bytes) => bytes.subarray(from, to).fill(0x55));
-    await expect(rightKeys()).rejects.toMatchObject({
-      reason: 'corrupt',
-      message: expect.stringContaining(table.slice(folder.length + 1)),
-    });
-    await createLevelStoreOpener(folder).salvage();
-    const kept = await rightKeys();
-    expect(kept).toBeLessThan(600);
-    expect(kept).toBeGreaterThanOrEqual(what.includes('data') ? 570 : 100);
-  });
+  ])(
+    'that has lost %s is named in the error, and the rest can be salvaged',
+    async (what, from, to) => {
+      const table = await findLastFile(/\.ldb$/);
+      await editFile(table, (bytes) => bytes.subarray(from, to).fill(0x55));
+      await expect(countIntactKeys()).rejects.toMatchObject({
+        reason: 'corrupt',
+        message: expect.stringContaining(table.slice(folder.length + 1)),
+      });
+      await createLevelStoreOpener(folder).salvage();
+      const kept = await countIntactKeys();
+      expect(kept).toBeLessThan(600);
+      expect(kept).toBeGreaterThanOrEqual(what.includes('data') ? 570 : 100);
+    },
+  );
 
   test('that is damaged while the store is open is reported by a check', async () => {
-    const table = await fileLike(/\.ldb$/);
+    const table = await findLastFile(/\.ldb$/);
     const reported: string[] = [];
     const store = await openLevelStore(folder, { onDamage: (reason) => reported.push(reason) });
     await store.checkFiles?.();
-    await change(table, (bytes) => flip(bytes, 80_000));
+    await editFile(table, (bytes) => flipBit(bytes, 80_000));
     await expect(store.checkFiles?.()).rejects.toMatchObject({ reason: 'corrupt' });
     await store.close();
     expect(reported).toEqual([expect.stringMatching(/^table \d+\.ldb: its block at byte \d+/)]);
-    await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
+    await expect(countIntactKeys()).rejects.toMatchObject({ reason: 'corrupt' });
   });
 });

@@ -1,3 +1,6 @@
+// Tests what is specific to the LevelDB store. The behavior that all stores share is in
+// ../contract/store-contract.ts.
+
 import { randomBytes } from 'node:crypto';
 import { readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -18,14 +21,14 @@ const MB = 1024 * 1024;
 
 const keyOf = (i: number) => Buffer.from(`k${String(i).padStart(5, '0')}`);
 
-describe('the folder of a LevelDB store', () => {
+describe('a LevelDB store', () => {
   let folder = '';
 
   beforeEach(async () => {
     folder = tempFolder();
   });
 
-  test('fails the read of a view whose search for errors does not reach the end', async () => {
+  test('fails the read of a view if the seek that checks for read errors stops early', async () => {
     const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
     for (const i of [1, 2]) await database.put(keyOf(i), VALUE);
     const view = new LevelView(database);
@@ -47,24 +50,25 @@ describe('the folder of a LevelDB store', () => {
     await again.close();
   });
 
-  test('gives back what closed cursors have read', async () => {
+  test('frees the memory of closed cursors', async () => {
     const store = await openLevelStore(folder);
     const batch = store.batch();
     for (let i = 0; i < 100; i++) batch.put(Buffer.alloc(2_000, keyOf(i)), VALUE);
     await batch.commit({ sync: false });
     const before = anonymousMemoryBytes();
-    let most = before;
+    let peak = before;
     for (let i = 0; i < 2_000; i++) {
       const cursor = store.cursor({ gte: Buffer.from('k'), lt: Buffer.from('l'), values: false });
       while ((await cursor.next(512)).length > 0);
       await cursor.close();
-      most = Math.max(most, anonymousMemoryBytes());
+      peak = Math.max(peak, anonymousMemoryBytes());
     }
     await store.close();
-    expect(most - before).toBeLessThan(120 * MB);
+    // The cursors have read 400 MB in all.
+    expect(peak - before).toBeLessThan(120 * MB);
   });
 
-  test('does not fail a range that was read whole, if freeing its memory fails', async () => {
+  test('does not fail a cursor that has read its whole range, if only freeing its memory fails', async () => {
     const store = await openLevelStore(folder);
     await store
       .batch()
@@ -78,7 +82,7 @@ describe('the folder of a LevelDB store', () => {
     await expect(cursor.close()).resolves.toBeUndefined();
   });
 
-  test('that is small fills a large write buffer only with large values', async () => {
+  test('flushes a large write buffer early while it is small, unless the values are large', async () => {
     const store = await openLevelStore(folder, { writeBufferBytes: 64 * MB });
     const first = await findNewestLog(folder);
     const write20MB = async (valueBytes: number): Promise<void> => {
@@ -88,6 +92,7 @@ describe('the folder of a LevelDB store', () => {
         await batch.commit({ sync: false });
       }
     };
+    // A flush starts a new log. The early flush is due after 16 MB of small values.
     await write20MB(MB);
     expect(await findNewestLog(folder)).toBe(first);
     await write20MB(2_048);
@@ -96,7 +101,7 @@ describe('the folder of a LevelDB store', () => {
     await store.close();
   });
 
-  test('gives back the room of what is deleted, part by part', async () => {
+  test('frees the space of deleted keys in several compaction steps', async () => {
     const store = await openLevelStore(folder, { writeBufferBytes: 4 * MB, fileBytes: 8 * MB });
     for (let i = 0; i < 80; i++) {
       await store.batch().put(keyOf(i), randomBytes(MB)).commit({ sync: false });
@@ -105,22 +110,22 @@ describe('the folder of a LevelDB store', () => {
     for (let i = 0; i < 80; i++) if (i % 8 > 0) batch.del(keyOf(i));
     await batch.commit({ sync: true });
     expect(await store.sizeBytes()).toBeGreaterThan(60 * MB);
-    let parts = 0;
+    let steps = 0;
     let from: Uint8Array | undefined;
     do {
       const next = await store.compact(from);
       if (next !== undefined) expect(Buffer.compare(next, from ?? Buffer.of(0))).not.toBe(-1);
       from = next;
-      parts += 1;
+      steps += 1;
     } while (from !== undefined);
-    expect(parts).toBeGreaterThan(1);
+    expect(steps).toBeGreaterThan(1);
     expect(await store.sizeBytes()).toBeLessThan(20 * MB);
     expect(await store.get(keyOf(8))).toHaveLength(MB);
     expect(await store.get(keyOf(9))).toBeUndefined();
     await store.close();
   });
 
-  test('is made beside others that are made at the same moment under the same new one', async () => {
+  test('can be created at the same time as other stores under the same new parent folder', async () => {
     for (let round = 0; round < 20; round++) {
       const stores: Promise<Store>[] = [];
       for (let i = 0; i < 8; i++) {
@@ -133,7 +138,7 @@ describe('the folder of a LevelDB store', () => {
     }
   });
 
-  test('is made with the folders above it', async () => {
+  test('creates its missing parent folders', async () => {
     const deep = join(folder, 'a', 'b', 'c');
     const store = await openLevelStore(deep);
     await store.close();
@@ -141,7 +146,7 @@ describe('the folder of a LevelDB store', () => {
   });
 
   test.runIf(process.platform === 'linux')(
-    'that the file system will not make is an error, not a wait for ever',
+    'fails instead of hanging if the file system refuses to create its folder',
     async () => {
       await expect(openLevelStore('/proc/quorate/data')).rejects.toMatchObject({
         name: 'StoreError',
@@ -150,7 +155,7 @@ describe('the folder of a LevelDB store', () => {
     },
   );
 
-  test('has no room where nothing can be written', async () => {
+  test('reports no space to open if its folder cannot be written', async () => {
     const opener = createLevelStoreOpener(join(folder, 'removed'));
     const store = await opener.open();
     expect(await opener.hasSpaceToOpen()).toBe(true);
@@ -159,29 +164,29 @@ describe('the folder of a LevelDB store', () => {
     await store.close();
   });
 
-  test('whose cursor passes over a damaged block says so at its close, and one that stops before does not', async () => {
+  test('reports a damaged block to the cursors and views that pass it, and not to those that stop before it', async () => {
     const opener = createLevelStoreOpener(folder);
     const store = await opener.open();
     const batch = store.batch();
     for (let i = 0; i < 2_000; i++) batch.put(keyOf(i), Buffer.alloc(200, i));
     await batch.commit({ sync: true });
     await store.close();
-    // Opening turns the log into a table.
+    // Opening turns the log into a table. Then damage the middle of that table, at about key 1,000.
     const damaged = await opener.open();
     const table = join(folder, (await readdir(folder)).find((name) => name.endsWith('.ldb')) ?? '');
     const content = await readFile(table);
     content.fill(0xff, content.length >> 1, (content.length >> 1) + 40);
     await writeFile(table, content, { flag: 'r+' });
 
-    const walk = async (count: number, reverse: boolean) => {
+    const readAndClose = async (count: number, reverse: boolean) => {
       const cursor = damaged.cursor({ gte: keyOf(0), lt: Buffer.from('l'), reverse });
       let seen = 0;
       while (seen < count) seen += (await cursor.next(100)).length;
       await cursor.close();
     };
     for (const reverse of [false, true]) {
-      await expect(walk(300, reverse)).resolves.toBeUndefined();
-      await expect(walk(1_700, reverse)).rejects.toMatchObject({ reason: 'corrupt' });
+      await expect(readAndClose(300, reverse)).resolves.toBeUndefined();
+      await expect(readAndClose(1_700, reverse)).rejects.toMatchObject({ reason: 'corrupt' });
     }
     const view = damaged.view(keyOf(1_900).subarray(0, -1));
     const read = (from: number) => view.cursor({ gte: keyOf(from), lt: keyOf(1_800) }).next(600);
@@ -190,13 +195,13 @@ describe('the folder of a LevelDB store', () => {
     await damaged.close();
   });
 
-  test('is opened by one at a time', async () => {
+  test('cannot be opened twice at the same time', async () => {
     const store = await openLevelStore(folder);
     await expect(openLevelStore(folder)).rejects.toMatchObject({ reason: 'locked' });
     await store.close();
   });
 
-  test('that has lost the end of its list of files is corrupt', async () => {
+  test('is corrupt if its CURRENT file is truncated', async () => {
     const store = await openLevelStore(folder);
     await store.batch().put(KEY, VALUE).commit({ sync: true });
     await store.close();
@@ -204,7 +209,7 @@ describe('the folder of a LevelDB store', () => {
     await expect(openLevelStore(folder)).rejects.toMatchObject({ reason: 'corrupt' });
   });
 
-  test('that is a file cannot be opened, and the error says where', async () => {
+  test('cannot be opened if its path is a file, and the error names the path', async () => {
     const path = join(folder, 'file');
     await writeFile(path, '');
     const failure = await openLevelStore(path).catch((error: unknown) => error);
@@ -230,7 +235,7 @@ describe('the reason of a store error', () => {
     expect(error.cause).toBe(wrapped);
   });
 
-  test('is given once: a StoreError stays as it is', () => {
+  test('is kept if the error is a StoreError already', () => {
     const error = new StoreError('full', 'no room');
     expect(toStoreError(error, 'again')).toBe(error);
   });

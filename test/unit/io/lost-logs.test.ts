@@ -1,3 +1,6 @@
+// LevelDB does not report a missing or shortened write-ahead log. These tests check that the store
+// notices lost writes, but accepts every state that a mere crash can leave.
+
 import { cp, readdir, readFile, rm, stat, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Level } from 'level';

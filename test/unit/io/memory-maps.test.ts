@@ -9,7 +9,10 @@ const HANDLE_LIMIT = 128;
 const TABLES = 40;
 const UNWRITABLE = '/proc';
 
-/** The maps belong to a process, so this starts one. It then writes and reads one key per table. */
+/**
+ * The limit on memory maps is per process, so this starts a new process. It calls
+ * `useUpMemoryMaps`, writes and reads one key per table, and reports how the tables were opened.
+ */
 function readTablesAfterUsingUpMaps(scratch: string, data: string): unknown {
   const script = `
     import { readdirSync, readFileSync, readlinkSync, existsSync } from 'node:fs';
@@ -37,11 +40,11 @@ function readTablesAfterUsingUpMaps(scratch: string, data: string): unknown {
   return JSON.parse(execFileSync('sh', args, { encoding: 'utf8' }));
 }
 
-describe.runIf(process.platform === 'linux')('after using up the memory maps', () => {
+describe.runIf(process.platform === 'linux')('using up the memory maps of LevelDB', () => {
   const unmapped = { keys: TABLES, mapped: 0, open: Math.floor(HANDLE_LIMIT / 5), warnings: [] };
 
   test.each(['scratch', 'data'])(
-    'in the %s folder, no file is left, no table is mapped, and tables hold a fifth of the handles',
+    'in the %s folder leaves no file, maps no table, and lets tables hold a fifth of the handles',
     (writable) => {
       const folder = tempFolder();
       const [scratch, data] = writable === 'data' ? [UNWRITABLE, folder] : [folder, UNWRITABLE];
@@ -50,7 +53,7 @@ describe.runIf(process.platform === 'linux')('after using up the memory maps', (
     },
   );
 
-  test('has failed everywhere, the log says so, and tables are read through maps', () => {
+  test('logs a warning if no folder is writable, and tables are then mapped', () => {
     const mapped = { keys: TABLES, mapped: TABLES, open: 0, warnings: ['disk.mapped'] };
     expect(readTablesAfterUsingUpMaps(UNWRITABLE, UNWRITABLE)).toEqual(mapped);
   });

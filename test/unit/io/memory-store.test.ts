@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 
-test('a disk in memory keeps what was committed, and is opened by one at a time', async () => {
+test('a store in memory keeps its commits when it is reopened, and cannot be opened twice at the same time', async () => {
   const disk = createMemoryStoreOpener();
   expect(await disk.hasSpaceToOpen()).toBe(true);
   const store = await disk.open();

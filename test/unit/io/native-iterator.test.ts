@@ -1,4 +1,5 @@
-// A missing check in these cases would abort the process, so all of them use the real LevelDB.
+// The native binding aborts the process if an iterator is misused, so `NativeIterator` checks every
+// use. These tests use the real LevelDB, where a missing check would crash the test.
 
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -65,7 +66,7 @@ test('an iterator refuses every use during a read, and after its close', async (
   await database.close();
 });
 
-test('an iterator reads one entry if it is asked for fewer', async () => {
+test('an iterator reads one entry if it is asked for zero or a negative number', async () => {
   const { database, iterate } = await openFilled();
   const iterator = iterate();
   for (const count of [0, -1]) expect(await iterator.nextv(count)).toHaveLength(1);
@@ -73,7 +74,7 @@ test('an iterator reads one entry if it is asked for fewer', async () => {
 });
 
 test.each([2 ** 32 - 1, 2 ** 32, Infinity])(
-  'an iterator may be asked for %d entries',
+  'an iterator does not try to allocate memory for a request of %d entries',
   async (count) => {
     const { database, iterate } = await openFilled();
     expect(await iterate().nextv(count)).toHaveLength(3);

@@ -9,23 +9,22 @@ import { tempFolder } from '../../support/temp-folder.js';
 const keyOf = (i: number): Buffer => Buffer.from(`k${String(i).padStart(3, '0')}`);
 const KEYS = 20;
 
-/**
- * The files of a store by their kind. There are several tables, a manifest and a log with something
- * in it.
- */
+/** Patterns for the names of a store's files. */
 const CURRENT = /^CURRENT$/;
 const MANIFEST = /^MANIFEST/;
 const TABLE = /\.ldb$/;
 
 describe('a LevelDB store that a power failure has damaged', () => {
-  let whole = '';
+  let intactFolder = '';
   let folder = '';
   const opener = () => createLevelStoreOpener(folder, { writeBufferBytes: 64 * 1024 });
 
   beforeAll(async () => {
-    whole = tempFolder();
+    intactFolder = tempFolder();
     folder = tempFolder();
-    const store = await createLevelStoreOpener(whole, { writeBufferBytes: 64 * 1024 }).open();
+    const store = await createLevelStoreOpener(intactFolder, {
+      writeBufferBytes: 64 * 1024,
+    }).open();
     for (let i = 0; i < KEYS; i++) {
       await store.batch().put(keyOf(i), Buffer.alloc(20_000, i)).commit({ sync: true });
     }
@@ -34,15 +33,15 @@ describe('a LevelDB store that a power failure has damaged', () => {
 
   beforeEach(async () => {
     await rm(folder, { recursive: true, force: true });
-    await cp(whole, folder, { recursive: true });
+    await cp(intactFolder, folder, { recursive: true });
   });
 
-  const first = async (kind: RegExp): Promise<string> => {
+  const findFirstFile = async (kind: RegExp): Promise<string> => {
     const name = (await readdir(folder)).sort().find((each) => kind.test(each));
     return join(folder, name ?? `no ${kind.source}`);
   };
 
-  const keysIn = async (): Promise<number> => {
+  const countKeys = async (): Promise<number> => {
     const store = await opener().open();
     const values = await store.getMany(Array.from({ length: KEYS }, (_, i) => keyOf(i)));
     await store.close();
@@ -50,49 +49,55 @@ describe('a LevelDB store that a power failure has damaged', () => {
   };
 
   const DAMAGE: readonly (readonly [string, () => Promise<void>])[] = [
-    ['an empty CURRENT', async () => truncate(await first(CURRENT))],
-    ['no CURRENT', async () => rm(await first(CURRENT))],
-    ['no manifest', async () => rm(await first(MANIFEST))],
-    ['an empty manifest', async () => truncate(await first(MANIFEST))],
-    ['no first table', async () => rm(await first(TABLE))],
-    ['an empty table', async () => truncate(await first(TABLE))],
-    ['half a table', async () => truncate(await first(TABLE), 10_000)],
+    ['an empty CURRENT', async () => truncate(await findFirstFile(CURRENT))],
+    ['no CURRENT', async () => rm(await findFirstFile(CURRENT))],
+    ['no manifest', async () => rm(await findFirstFile(MANIFEST))],
+    ['an empty manifest', async () => truncate(await findFirstFile(MANIFEST))],
+    ['no first table', async () => rm(await findFirstFile(TABLE))],
+    ['an empty table', async () => truncate(await findFirstFile(TABLE))],
+    ['half a table', async () => truncate(await findFirstFile(TABLE), 10_000)],
   ];
 
-  test.each(DAMAGE)('with %s says so, and is set aside whole for a new one', async (_, harm) => {
-    await harm();
-    const left = (await readdir(folder)).filter((name) => TABLE.test(name));
-    await expect(opener().open()).rejects.toMatchObject({ reason: 'corrupt' });
-    const place = await opener().setAside('it is damaged');
-    expect(await readdir(place)).toEqual(expect.arrayContaining(left));
-    // Until the loss is known elsewhere, it must not pass for a store that was always empty.
-    expect(await opener().verify()).toBe('damaged');
-    expect(await keysIn()).toBe(0);
-    expect(await opener().verify()).toBe('damaged');
-    await opener().acceptDamage();
-    expect(await opener().verify()).toBe('intact');
-  });
+  test.each(DAMAGE)(
+    'with %s is reported as corrupt, and all its files are set aside for a new store',
+    async (_, harm) => {
+      await harm();
+      const left = (await readdir(folder)).filter((name) => TABLE.test(name));
+      await expect(opener().open()).rejects.toMatchObject({ reason: 'corrupt' });
+      const place = await opener().setAside('it is damaged');
+      expect(await readdir(place)).toEqual(expect.arrayContaining(left));
+      // Until the loss is accepted, the new store must not look like one that was always empty.
+      expect(await opener().verify()).toBe('damaged');
+      expect(await countKeys()).toBe(0);
+      expect(await opener().verify()).toBe('damaged');
+      await opener().acceptDamage();
+      expect(await opener().verify()).toBe('intact');
+    },
+  );
 
-  test.each(DAMAGE)('with %s can be salvaged but for what is gone', async (what, harm) => {
-    await harm();
-    await opener().salvage();
-    const kept = await keysIn();
-    expect(kept).toBeGreaterThan(0);
-    if (!what.includes('table')) expect(kept).toBe(KEYS);
-  });
+  test.each(DAMAGE)(
+    'with %s can be salvaged, except for the keys of a damaged table',
+    async (what, harm) => {
+      await harm();
+      await opener().salvage();
+      const kept = await countKeys();
+      expect(kept).toBeGreaterThan(0);
+      if (!what.includes('table')) expect(kept).toBe(KEYS);
+    },
+  );
 
-  test('without its log has lost what was synced', async () => {
+  test('without its log is reported as damaged', async () => {
     // A store that was closed during a flush has two logs.
     for (const name of await readdir(folder))
       if (name.endsWith('.log')) await rm(join(folder, name));
     expect(await opener().verify()).toBe('damaged');
   });
 
-  test('is never taken for another one, wherever a crash ends the move, and the move is gone on with', async () => {
-    await truncate(await first(CURRENT));
+  test('is still reported as damaged if a crash interrupts setting it aside, and the move is resumed', async () => {
+    await truncate(await findFirstFile(CURRENT));
     const place = await opener().setAside('it is damaged');
     const moved = (await readdir(place)).filter((name) => name !== 'reason.txt').sort();
-    // The last ones to go are put back, more and more of them.
+    // Simulate each point of interruption by moving more and more files back.
     for (let left = 1; left <= moved.length; left++) {
       for (const name of moved.slice(0, left)) await rename(join(place, name), join(folder, name));
       expect(await opener().verify()).toBe('damaged');
@@ -102,7 +107,7 @@ describe('a LevelDB store that a power failure has damaged', () => {
     }
   });
 
-  test('is kept beside those that were damaged before it, and each says when and why', async () => {
+  test('is kept beside earlier damaged stores, each with its time and reason', async () => {
     for (const reason of ['IO error: /a/b/MANIFEST-000007: gone', 'cannot open: Corruption: bad']) {
       await writeFile(join(folder, '000001.ldb'), reason);
       await opener().setAside(reason);
@@ -127,6 +132,6 @@ test.each([
   ['IO error: /x/MANIFEST-000002: Too many open files', 'handles'],
   ['IO error: /x/000003.log: No space left on device', 'full'],
   ['IO error: /x/000005.ldb: Input/output error', 'failed'],
-])('LevelDB saying "%s" means %s', (text, reason) => {
+])('the LevelDB error "%s" has the reason %s', (text, reason) => {
   expect(toStoreError(new Error(text), 'cannot open /x').reason).toBe(reason);
 });

@@ -1,3 +1,8 @@
+// LevelDB 1.20 can return an overwritten value after a compaction that ran while a snapshot was
+// open. snapshot-gate.ts explains the bug and prevents it, and version-order.ts repairs stores that
+// were written without the gate. The first byte of each value here is its *round*: a higher round
+// is a later write.
+
 import { randomBytes } from 'node:crypto';
 import { statSync } from 'node:fs';
 import { cp, readdir, readFile, rm } from 'node:fs/promises';
@@ -25,7 +30,7 @@ beforeEach(async () => {
   folder = tempFolder();
 });
 
-async function openLibrary(writeBufferSize = 16 * MB): Promise<Database> {
+async function openRawLevelDb(writeBufferSize = 16 * MB): Promise<Database> {
   const options = { keyEncoding: 'view', valueEncoding: 'view', maxFileSize: MB, writeBufferSize };
   const database = new LevelDB(folder, options);
   await database.open();
@@ -34,15 +39,15 @@ async function openLibrary(writeBufferSize = 16 * MB): Promise<Database> {
 
 const compactAll = (database: Database) => database.compactRange(ALL.gte, ALL.lt);
 
-describe('what the snapshot gate assumes of the library', () => {
-  test('it is the release whose source the argument was checked against', async () => {
+describe('as the snapshot gate assumes,', () => {
+  test('the bundled LevelDB is version 1.20', async () => {
     const binding = createRequire(createRequire(import.meta.url).resolve('level'));
     const home = dirname(binding.resolve('classic-level'));
     expect(await readFile(join(home, 'deps/leveldb/leveldb.gyp'), 'utf8')).toContain('"1.20"');
   });
 
   test('a write stays in the memtable, however large, until the next write or compaction', async () => {
-    const database = await openLibrary(64 * 1024);
+    const database = await openRawLevelDb(64 * 1024);
     const first = await findNewestLog(folder);
     await database.put(key('k'), value(1, MB), { sync: true });
     await database.get(key('k'));
@@ -84,7 +89,7 @@ describe('what the snapshot gate assumes of the library', () => {
   });
 });
 
-function pending() {
+function createDeferred() {
   let end!: () => void;
   const promise = new Promise<void>((resolve) => {
     end = resolve;
@@ -95,7 +100,7 @@ function pending() {
 describe('the snapshot gate', () => {
   test('lets a write wait for a read that began while the previous write was under way', async () => {
     const gate = new SnapshotGate();
-    const [first, early, late] = [pending(), pending(), pending()];
+    const [first, early, late] = [createDeferred(), createDeferred(), createDeferred()];
     const second = vi.fn<() => Promise<void>>(async () => {});
     const written = [gate.write(() => first.promise), gate.write(second)];
     await turn();
@@ -123,10 +128,11 @@ describe('a store that was used without the gate', () => {
 
   /**
    * Leaves two versions of KEY in two tables: `beside` each other, or the newer one `below` the
-   * older. Returns the round that LevelDB's `get` finds.
+   * older. `second` is the round of the newer version, or undefined for a delete. Returns the round
+   * that LevelDB's `get` finds.
    */
-  async function split(where: 'beside' | 'below', second: 2 | undefined): Promise<unknown> {
-    const database = await openLibrary();
+  async function splitVersions(where: 'beside' | 'below', second: 2 | undefined): Promise<unknown> {
+    const database = await openRawLevelDb();
     const compactAt = (name: string) => database.compactRange(key(name), key(name));
     const writeTable = async (...names: string[]) => {
       for (const name of names) await database.put(key(name), value(0));
@@ -160,42 +166,48 @@ describe('a store that was used without the gate', () => {
     await cursor.close();
   }
 
-  test.each([2, undefined] as const)('is mended before the first read (%s)', async (second) => {
-    expect(await split('below', second)).toBe(1);
-    const store = await openLevelStore(folder);
-    await expectRound(store, second);
-    await store.close();
-  });
+  test.each([2, undefined] as const)(
+    'is repaired before the first read (second write: %s)',
+    async (second) => {
+      expect(await splitVersions('below', second)).toBe(1);
+      const store = await openLevelStore(folder);
+      await expectRound(store, second);
+      await store.close();
+    },
+  );
 
-  test.each([2, undefined] as const)('does not become stale later (%s)', async (second) => {
-    expect(await split('beside', second)).toBe(second);
-    expect((await readTableRanges(folder)).map(([first]) => first)).toContainEqual(key(KEY));
-    await (await openLevelStore(folder, { fileBytes: MB })).close();
-    // This would move the newer version below the older.
-    const database = await openLibrary();
-    for (const _ of [1, 2]) {
-      await database.put(key('a'), value(0));
-      await database.compactRange(key('a'), key('a'));
-    }
-    expect((await database.get(key(KEY)))?.[0]).toBe(second);
-    await database.close();
-  });
+  test.each([2, undefined] as const)(
+    'does not become stale in a later compaction (second write: %s)',
+    async (second) => {
+      expect(await splitVersions('beside', second)).toBe(second);
+      expect((await readTableRanges(folder)).map(([first]) => first)).toContainEqual(key(KEY));
+      await (await openLevelStore(folder, { fileBytes: MB })).close();
+      // This would move the newer version below the older.
+      const database = await openRawLevelDb();
+      for (const _ of [1, 2]) {
+        await database.put(key('a'), value(0));
+        await database.compactRange(key('a'), key('a'));
+      }
+      expect((await database.get(key(KEY)))?.[0]).toBe(second);
+      await database.close();
+    },
+  );
 
-  test('is mended once, and again after another program has opened it', async () => {
+  test('is repaired once, and again after another program has opened it', async () => {
     const info = vi.fn<() => void>();
     const opener = createLevelStoreOpener(folder, { log: { ...silentLog, info } });
-    const linesOfOpening = async () => {
+    const countLogLinesOfOpening = async () => {
       info.mockClear();
       await (await opener.open()).close();
       return info.mock.calls.length;
     };
-    expect([await linesOfOpening(), await linesOfOpening()]).toEqual([0, 0]);
-    await (await openLibrary()).close();
-    expect([await linesOfOpening(), await linesOfOpening()]).toEqual([1, 0]);
+    expect([await countLogLinesOfOpening(), await countLogLinesOfOpening()]).toEqual([0, 0]);
+    await (await openRawLevelDb()).close();
+    expect([await countLogLinesOfOpening(), await countLogLinesOfOpening()]).toEqual([1, 0]);
   });
 
-  test('does not write again what an interrupted run has put in order', async () => {
-    const database = await openLibrary();
+  test('does not rewrite the tables that an interrupted repair has already put in order', async () => {
+    const database = await openRawLevelDb();
     for (const name of 'bcdefghijklm') await database.put(key(name), value(1, MB / 3));
     await compactAll(database);
     await database.close();
@@ -209,8 +221,8 @@ describe('a store that was used without the gate', () => {
     expect(tables[1]).toEqual(tables[0]);
   });
 
-  test('is mended after a salvage, which orders tables by number and not by age', async () => {
-    const database = await openLibrary();
+  test('is repaired after a salvage, which orders tables by number and not by age', async () => {
+    const database = await openRawLevelDb();
     const flush = () => database.compactRange(key('~'), key('~'));
     const put = (name: string, round: number) => database.put(key(name), value(round));
     for (const name of ['a', KEY, 'y']) await put(name, 1);
@@ -222,7 +234,7 @@ describe('a store that was used without the gate', () => {
     await database.compactRange(key('a'), key('a'));
     await database.close();
     await LevelDB.repair(folder);
-    const salvaged = await openLibrary();
+    const salvaged = await openRawLevelDb();
     expect((await salvaged.get(key(KEY)))[0]).toBe(1);
     await salvaged.close();
 

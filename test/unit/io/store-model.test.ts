@@ -1,9 +1,12 @@
 import { test } from 'vitest';
 import { runAgainstModel } from './store-model.js';
 
+const SEED = 5;
+
 test.each([
-  ['gets', 150],
-  ['iterators', 50],
-] as const)('by %s, LevelDB reads as a map does, whatever is open or under way', (readsBy, steps) =>
-  runAgainstModel(5, steps, readsBy),
+  { readsBy: 'gets', steps: 150 },
+  { readsBy: 'iterators', steps: 50 },
+] as const)(
+  'reads by $readsBy agree with a map, whichever cursors, views and compactions are open',
+  ({ readsBy, steps }) => runAgainstModel(SEED, steps, readsBy),
 );

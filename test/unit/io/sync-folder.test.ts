@@ -5,7 +5,7 @@ import { syncFolder } from '../../../src/io/sync-folder.js';
 
 afterEach(() => void vi.restoreAllMocks());
 
-test('a system that cannot sync folders is no error, but a failing disk is', async () => {
+test('syncFolder ignores a system that cannot sync folders, but rejects if the disk fails', async () => {
   const handle = await open(tmpdir());
   await handle.close();
   vi.spyOn(Object.getPrototypeOf(handle) as FileHandle, 'sync')

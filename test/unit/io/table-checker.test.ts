@@ -1,3 +1,6 @@
+// A store is marked as *suspect* (the file `check-tables`) until all its tables have passed a
+// check, so that the next start checks them first.
+
 import { randomBytes } from 'node:crypto';
 import {
   existsSync,
@@ -62,7 +65,7 @@ test.each([false, true])(
 );
 
 test.each([true, false])(
-  'an I/O error in a broken table is damage only if the store uses the table (%s), even if it closes at once',
+  'an I/O error in a broken table is damage only if the table is live, even if the store closes at once (live: %s)',
   async (isLive) => {
     const { checker, folder, onDamage, tableOfC, isSuspect } = await createChecker();
     const table = isLive ? tableOfC : join(folder, '000999.ldb');

@@ -7,7 +7,7 @@ const BOUNDS = { groupCalls: 3, groupBytes: 100, queueCalls: 5, queueBytes: 1_00
 const callOf = (recordBytes: number) => applyCall(bytes('k'), new Uint8Array(recordBytes));
 
 describe('the queue of writes', () => {
-  test('cuts groups by count and by bytes, in the order in which calls came', () => {
+  test('splits calls into groups by count and by bytes, in the order of their arrival', () => {
     const queue = new ApplyQueue({ ...BOUNDS, queueCalls: 100 });
     [10, 10, 10, 10, 80, 10, 500, 10].forEach((size, slot) => queue.add(callOf(size), slot));
     const groups: number[][] = [];
@@ -17,7 +17,7 @@ describe('the queue of writes', () => {
     expect(groups).toEqual([[0, 1, 2], [3, 4], [5], [6], [7]]);
   });
 
-  test('refuses calls beyond its bounds, until a group has left', () => {
+  test('refuses calls beyond its bounds, until a group is taken out', () => {
     const queue = new ApplyQueue(BOUNDS);
     for (let slot = 0; slot < 5; slot++) expect(queue.add(callOf(10), slot)).toBe(true);
     expect(queue.add(callOf(10), 5)).toBe(false);

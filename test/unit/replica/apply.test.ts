@@ -1,3 +1,6 @@
+// Tests the parts that decide about writes in a group commit, without a store: `applyRecord`,
+// `RecordGroup` and `ApplyQueue`.
+
 import { describe, expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
@@ -35,85 +38,127 @@ import { applyCall, bytes } from './fixtures.js';
 const VALUE = recordAt(9);
 const DELETE = recordAt(9, { tombstone: true });
 
-describe('a full disk', () => {
+describe('on a full disk,', () => {
   const DECISION = decisionKey(KEY, at(1), false);
 
-  test.each<[string, ApplySource, Uint8Array, Uint8Array, Uint8Array | undefined, string]>([
-    ['a write', 'write', KEY, VALUE, recordAt(1), 'new'],
-    ['a copy', 'copy', KEY, VALUE, undefined, 'repair'],
-    ['a proposal', 'accept', KEY, VALUE, undefined, 'repair'],
-    ['an intent to write', 'accept', KEY, recordAt(9, intentFields(KEY)), undefined, 'repair'],
-    ['a delete', 'write', KEY, DELETE, undefined, 'delete'],
-    [
-      'an intent to delete',
-      'accept',
-      KEY,
-      recordAt(9, intentFields(undefined)),
-      undefined,
-      'delete',
-    ],
-    ['a decision', 'accept', DECISION, VALUE, undefined, 'delete'],
-    [
-      'the end of an intent',
-      'accept',
-      KEY,
-      recordAt(9, { changed: at(8) }),
-      recordAt(1, intentFields(KEY)),
-      'delete',
-    ],
-  ])('is asked for room for %s by its kind', (_, source, key, record, stored, kind) => {
-    for (const hasRoom of [true, false]) {
-      const asked: unknown[] = [];
-      const admit = (...request: unknown[]): boolean => asked.push(request) > 0 && hasRoom;
-      const space: StoreSpace = { isFull: true, reservedBytes: 0, admit };
-      const [held, call] = [keyStateOf(stored, undefined, key), applyCall(key, record, { source })];
-      const decided = applyRecord(
-        held,
-        call,
-        new HorizonTable(),
-        new PromisedBallots(false),
-        space,
-      );
-      expect(asked).toEqual([[2 * key.length + record.length, kind]]);
-      expect(decided).toBe(hasRoom ? 'taken' : kind === 'new' ? DISK_FULL : DISK_FULL_FOR_REPAIR);
-    }
-  });
+  test.each<{
+    what: string;
+    source: ApplySource;
+    key?: Uint8Array;
+    record: Uint8Array;
+    stored?: Uint8Array;
+    kind: string;
+  }>([
+    { what: 'a write', source: 'write', record: VALUE, stored: recordAt(1), kind: 'new' },
+    { what: 'a copy', source: 'copy', record: VALUE, kind: 'repair' },
+    { what: 'a Paxos accept', source: 'accept', record: VALUE, kind: 'repair' },
+    {
+      what: 'an intent to write',
+      source: 'accept',
+      record: recordAt(9, intentFields(KEY)),
+      kind: 'repair',
+    },
+    { what: 'a delete', source: 'write', record: DELETE, kind: 'delete' },
+    {
+      what: 'an intent to delete',
+      source: 'accept',
+      record: recordAt(9, intentFields(undefined)),
+      kind: 'delete',
+    },
+    { what: 'a decision', source: 'accept', key: DECISION, record: VALUE, kind: 'delete' },
+    {
+      what: 'a record that replaces an intent',
+      source: 'accept',
+      record: recordAt(9, { changed: at(8) }),
+      stored: recordAt(1, intentFields(KEY)),
+      kind: 'delete',
+    },
+  ])(
+    '$what requests space of the kind $kind, and is refused without it',
+    ({ source, key = KEY, record, stored, kind }) => {
+      for (const hasRoom of [true, false]) {
+        const asked: unknown[] = [];
+        const admit = (...request: unknown[]): boolean => asked.push(request) > 0 && hasRoom;
+        const space: StoreSpace = { isFull: true, reservedBytes: 0, admit };
+        const [keyState, call] = [
+          keyStateOf(stored, undefined, key),
+          applyCall(key, record, { source }),
+        ];
+        const decided = applyRecord(
+          keyState,
+          call,
+          new HorizonTable(),
+          new PromisedBallots(false),
+          space,
+        );
+        // The key counts twice, because the segment index has a copy of it.
+        expect(asked).toEqual([[2 * key.length + record.length, kind]]);
+        expect(decided).toBe(hasRoom ? 'taken' : kind === 'new' ? DISK_FULL : DISK_FULL_FOR_REPAIR);
+      }
+    },
+  );
 });
 
-describe('below a committed horizon', () => {
+describe('below a committed horizon,', () => {
   const horizon = encodeVersion(at(10));
   const partition = partitionOf(KEY_HASH);
 
-  test.each([
-    ['a copied tombstone of an absent key', 'copy', DELETE, undefined, 'kept'],
-    ['one over another', 'copy', DELETE, recordAt(1, { tombstone: true }), 'kept'],
-    ['one over a value', 'copy', DELETE, recordAt(1), 'taken'],
-    ['a copied value', 'copy', VALUE, undefined, 'taken'],
-    ['a new delete', 'write', DELETE, undefined, 'refused'],
-  ] as const)('%s is stored only if it changes something', (_, source, record, stored, kind) => {
+  test.each<{
+    what: string;
+    source: ApplySource;
+    record: Uint8Array;
+    stored?: Uint8Array;
+    kind: string;
+  }>([
+    {
+      what: 'a copied tombstone of an absent key is not stored',
+      source: 'copy',
+      record: DELETE,
+      kind: 'kept',
+    },
+    {
+      what: 'a copied tombstone does not replace another tombstone',
+      source: 'copy',
+      record: DELETE,
+      stored: recordAt(1, { tombstone: true }),
+      kind: 'kept',
+    },
+    {
+      what: 'a copied tombstone replaces a value',
+      source: 'copy',
+      record: DELETE,
+      stored: recordAt(1),
+      kind: 'taken',
+    },
+    { what: 'a copied value is stored', source: 'copy', record: VALUE, kind: 'taken' },
+    { what: 'a new delete is refused', source: 'write', record: DELETE, kind: 'refused' },
+  ])('$what', ({ source, record, stored, kind }) => {
     const horizons = new HorizonTable();
     horizons.set(partition, { promised: horizon, sealed: horizon, committed: horizon });
-    const held = keyStateOf(stored);
+    const keyState = keyStateOf(stored);
     const call = applyCall(KEY, record, { source, horizon });
-    const decided = applyRecord(held, call, horizons, new PromisedBallots(false));
+    const decided = applyRecord(keyState, call, horizons, new PromisedBallots(false));
     expect(typeof decided === 'string' ? decided : decided.kind).toBe(kind);
     expect(horizons.changeCount(partition)).toBe(Number(kind === 'taken'));
     if (kind === 'kept')
-      expect(buildApplyResponse(held, record)).toEqual({ kind, header: headerOf(record) });
+      expect(buildApplyResponse(keyState, record)).toEqual({ kind, header: headerOf(record) });
   });
 });
 
-test('the answer for a lock has its age', () => {
-  const held = keyStateOf(undefined, VALUE);
-  expect(buildApplyResponse(held, VALUE)).toStrictEqual({ kind: 'applied' });
-  expect(buildApplyResponse({ ...held, lockAgeMs: 5 }, VALUE)).toEqual({
+test('the response to a write of a lock reports the age of the lock', () => {
+  const keyState = keyStateOf(undefined, VALUE);
+  expect(buildApplyResponse(keyState, VALUE)).toStrictEqual({ kind: 'applied' });
+  expect(buildApplyResponse({ ...keyState, lockAgeMs: 5 }, VALUE)).toEqual({
     kind: 'applied',
     lockAgeMs: 5,
   });
 });
 
-/** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
-function decidedGroup() {
+/**
+ * Decides five writes on a full disk. The deletes of a and b are stored, and the second delete of a
+ * is a duplicate. The key c has a damaged record, and the put of d gets no space.
+ */
+function createDecidedGroup() {
   const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
   const group = new RecordGroup(1, { ...emptyWriteRules(), space });
   const calls = ['a', 'b', 'c', 'd', 'a'].map((name) => {
@@ -128,8 +173,8 @@ function decidedGroup() {
 }
 
 describe('a group', () => {
-  test('knows its keys and the calls that it has not refused', () => {
-    const { group, calls, keys, winners } = decidedGroup();
+  test('lists its keys, its winners and the calls that it has not refused', () => {
+    const { group, calls, keys, winners } = createDecidedGroup();
     expect(winners).toEqual(keys.slice(0, 2));
     expect(group.accepted()).toEqual([calls[0], calls[1], calls[4]]);
     const hashes = [calls[0]!.keyHash, KEY_HASH];
@@ -138,8 +183,8 @@ describe('a group', () => {
     expect(group.respond()).toEqual({ applied: 2, kept: 1 });
   });
 
-  test('that fails still tells refused calls that they have no effect', () => {
-    const { group, calls } = decidedGroup();
+  test('whose sync fails keeps the refusals that it had already decided', () => {
+    const { group, calls } = createDecidedGroup();
     group.respondWithFailure(DEADLINE_PASSED);
     expect(calls.flatMap(({ answers }) => answers)).toEqual([
       DEADLINE_PASSED,
@@ -152,7 +197,7 @@ describe('a group', () => {
 });
 
 describe('the queue of writes', () => {
-  test('and its groups take bytes up to their bounds exactly', () => {
+  test('fills itself and each group exactly up to their limits of bytes', () => {
     const size = KEY.length + VALUE.length;
     const bounds = { ...DEFAULT_QUEUE_BOUNDS, groupBytes: 2 * size, queueBytes: 3 * size };
     const queue = new ApplyQueue(bounds);
@@ -162,7 +207,7 @@ describe('the queue of writes', () => {
     expect([4, 5, 6].map(add)).toEqual([true, true, false]);
   });
 
-  test('has room for what the memory plan lets wait', () => {
+  test('takes its limit of bytes from the memory plan', () => {
     const { queueBytes } = computeQueueBounds({ ...SMALL_MEMORY, backlogBytes: 20, callBytes: 10 });
     expect([queueBytes, computeQueueBounds(undefined)]).toEqual([30, DEFAULT_QUEUE_BOUNDS]);
   });

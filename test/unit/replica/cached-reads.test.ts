@@ -1,3 +1,6 @@
+// Tests that reads and scans use the replica's caches when they should, and always return what is
+// on disk. "Scans" in src/replica/README.md describes what is cached, and when.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { INDEX_BYTES_PER_KEY, SMALL_MEMORY } from '../../../src/core/memory-plan.js';
@@ -42,16 +45,16 @@ const KEY = bytes('key');
 const horizonAt = (atMs: number) =>
   encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 0, writerLo: 0 });
 
-async function pageOf(node: TestReplica, choices: Partial<ReplicaScan> = {}): Promise<unknown> {
+async function scanPage(node: TestReplica, choices: Partial<ReplicaScan> = {}): Promise<unknown> {
   const page = node.replica.scan(scanOf(choices), Infinity);
   await node.time.runReady();
-  return say(await page);
+  return toComparable(await page);
 }
 
 const hexOf = (part: Uint8Array) => Buffer.from(part).toString('hex');
 
 /** The page in a form that can be compared, whatever class its bytes have. */
-function say(page: ReplicaPage | ReplicaFailure): unknown {
+function toComparable(page: ReplicaPage | ReplicaFailure): unknown {
   if (page.kind !== 'page') return page.message;
   return {
     entries: page.entries.map(({ key, record }) => [hexOf(key), hexOf(record)]),
@@ -62,7 +65,7 @@ function say(page: ReplicaPage | ReplicaFailure): unknown {
 }
 
 /** The answer to a read of the record, in the same form. */
-async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> {
+async function readRecord(node: TestReplica, key: Uint8Array): Promise<unknown> {
   const answer = await readOne(node, key);
   return answer?.kind === 'found' && answer.record !== undefined
     ? [hexOf(answer.header), hexOf(answer.record)]
@@ -70,7 +73,7 @@ async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> 
 }
 
 const { clock } = createVirtualTime();
-const FORGETFUL = new KnownRecords(
+const UNLOADED_CACHES = new KnownRecords(
   await createMemoryStoreOpener().open(),
   false,
   { clock, log: silentLog, random: seededRandom(1) },
@@ -81,8 +84,8 @@ const FORGETFUL = new KnownRecords(
 );
 
 /**
- * The page as it is on disk. It is read through an object that reads nothing twice, and so caches
- * nothing.
+ * Returns the page as it is on disk. It uses a new `RangeScans` whose index is never loaded, so
+ * nothing comes from a cache.
  */
 async function pageOnDisk(
   disk: FaultyDisk,
@@ -94,12 +97,12 @@ async function pageOnDisk(
   );
   const scans = new RangeScans(
     disk.store,
-    FORGETFUL,
+    UNLOADED_CACHES,
     new HorizonTable(horizons),
     time.clock,
     time.timers,
   );
-  return say(await scans.page(scanOf(choices), Infinity));
+  return toComparable(await scans.page(scanOf(choices), Infinity));
 }
 
 test('the record of a round is not read from the disk for the next round', async () => {
@@ -130,9 +133,9 @@ describe('a record that has been read', () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
-    const first = await recordRead(node, KEY);
+    const first = await readRecord(node, KEY);
     const before = disk.keysRead;
-    expect(await recordRead(node, KEY)).toEqual(first);
+    expect(await readRecord(node, KEY)).toEqual(first);
     expect(disk.keysRead).toBe(before);
     await applyOne(node, KEY, recordOf(KEY, 2));
     expect(await readOne(node, KEY)).toMatchObject({
@@ -160,22 +163,22 @@ describe('a record that has been read', () => {
     await closeReplica(first);
     const node = await openTestReplica(disk);
     // The scan below has its keys in memory, and reads only the record.
-    for (let i = 0; i < 2; i++) await pageOf(node, { asDigest: true });
-    const arrive = closeGate(disk, 'readResultGate');
+    for (let i = 0; i < 2; i++) await scanPage(node, { asDigest: true });
+    const endRead = closeGate(disk, 'readResultGate');
     const read = readCall(KEY);
     if (how === 'read') node.replica.read(read, 0, 'record');
     const scan = how === 'scan' ? node.replica.scan(scanOf(), Infinity) : undefined;
     await node.time.runReady();
     disk.readResultGate = undefined;
     expect(await applyOne(node, KEY, recordOf(KEY, 3))).toEqual({ kind: 'applied' });
-    arrive();
+    endRead();
     await node.time.runReady();
     await scan;
     expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject({ kind: 'kept' });
     expect(await readOne(node, KEY)).toMatchObject({
       header: Uint8Array.from(headerOf(recordOf(KEY, 3))),
     });
-    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await scanPage(node)).toEqual(await pageOnDisk(disk, node, {}));
   });
 });
 
@@ -185,38 +188,38 @@ describe('a page that is read repeatedly', () => {
     const node = await openTestReplica(disk);
     const keys = Array.from({ length: 40 }, (_, i) => bytes(`key/${String(i).padStart(2, '0')}`));
     for (const key of keys) await applyOne(node, key, recordOf(key, 1));
-    for (let i = 0; i < 2; i++) await pageOf(node);
+    for (let i = 0; i < 2; i++) await scanPage(node);
     const { storeReads } = await node.replica.status();
-    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await scanPage(node)).toEqual(await pageOnDisk(disk, node, {}));
     expect(await node.replica.status()).toMatchObject({ storeReads });
     const [changed, other] = keys as [Buffer, Buffer];
     await applyOne(node, changed, recordOf(changed, 2));
-    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await scanPage(node)).toEqual(await pageOnDisk(disk, node, {}));
     expect(await node.replica.status()).toMatchObject({ storeReads });
     const between = Buffer.concat([other, bytes('+')]);
     await applyOne(node, between, recordOf(between, 1));
-    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await scanPage(node)).toEqual(await pageOnDisk(disk, node, {}));
   });
 
   test('has a new key as soon as another reader may have seen it', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
-    for (let i = 0; i < 5; i++) await pageOf(node);
+    for (let i = 0; i < 5; i++) await scanPage(node);
     const next = bytes('key 2');
-    const begin = closeGate(disk);
-    const tell = closeGate(disk, 'commitResultGate');
+    const startCommit = closeGate(disk);
+    const reportCommit = closeGate(disk, 'commitResultGate');
     node.replica.apply(applyCall(next, recordOf(next, 1)), 0);
     await node.time.runReady();
     // This page is read while the batch is being written. It must not be cached.
-    for (let i = 0; i < 5; i++) await pageOf(node);
-    begin();
+    for (let i = 0; i < 5; i++) await scanPage(node);
+    startCommit();
     await node.time.runReady();
     expect(await readOne(node, next)).toMatchObject({ kind: 'found' });
-    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
-    tell();
+    expect(await scanPage(node)).toEqual(await pageOnDisk(disk, node, {}));
+    reportCommit();
     await node.time.runReady();
-    expect(await pageOf(node)).toEqual(await pageOnDisk(disk, node, {}));
+    expect(await scanPage(node)).toEqual(await pageOnDisk(disk, node, {}));
   });
 });
 
@@ -224,31 +227,31 @@ test('a page is never older than what another reader has seen of a batch that is
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
   await applyOne(node, KEY, recordOf(KEY, 1));
-  for (let i = 0; i < 5; i++) await pageOf(node);
-  const tell = closeGate(disk, 'commitResultGate');
+  for (let i = 0; i < 5; i++) await scanPage(node);
+  const reportCommit = closeGate(disk, 'commitResultGate');
   node.replica.apply(applyCall(KEY, recordOf(KEY, 2)), 0);
   await node.time.runReady();
   const newer = [hexOf(headerOf(recordOf(KEY, 2))), hexOf(recordOf(KEY, 2))];
-  expect(await recordRead(node, KEY)).toEqual(newer);
+  expect(await readRecord(node, KEY)).toEqual(newer);
   for (let i = 0; i < 3; i++) {
-    expect(await pageOf(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
+    expect(await scanPage(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
   }
-  tell();
+  reportCommit();
   await node.time.runReady();
-  expect(await pageOf(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
+  expect(await scanPage(node)).toMatchObject({ entries: [[hexOf(KEY), newer[1]]] });
 });
 
 test('a page leaves out hidden records as soon as the horizon is committed', async () => {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
   await applyOne(node, KEY, recordFor({ key: KEY, atMs: 1, kind: 'delete' }));
-  for (let i = 0; i < 5; i++) expect(await pageOf(node)).toMatchObject({ entries: [{}] });
-  const pass = closeGate(disk);
+  for (let i = 0; i < 5; i++) expect(await scanPage(node)).toMatchObject({ entries: [{}] });
+  const resumeCommit = closeGate(disk);
   const horizon = horizonAt(2);
   const state = { promised: horizon, sealed: horizon, committed: horizon };
   const adopted = node.replica.horizons.adopt(partitionOf(hashKey(KEY, false)), state);
-  expect(await pageOf(node)).toMatchObject({ entries: [] });
-  pass();
+  expect(await scanPage(node)).toMatchObject({ entries: [] });
+  resumeCommit();
   await node.time.runReady();
   await adopted;
 });
@@ -257,32 +260,36 @@ test('a longer page replaces the cached one', async () => {
   const node = await openTestReplica(createFaultyDisk());
   const keys = Array.from({ length: 60 }, (_, i) => bytes(`key ${100 + i}`));
   for (const key of keys) await applyOne(node, key, recordOf(key, 1));
-  for (let i = 0; i < 3; i++) await pageOf(node, { limit: 2 });
-  for (let i = 0; i < 5; i++) await pageOf(node, { limit: 60 });
+  for (let i = 0; i < 3; i++) await scanPage(node, { limit: 2 });
+  for (let i = 0; i < 5; i++) await scanPage(node, { limit: 60 });
   const { storeReads } = await node.replica.status();
-  await pageOf(node, { limit: 60 });
+  await scanPage(node, { limit: 60 });
   expect((await node.replica.status()).storeReads).toBe(storeReads);
 });
 
+/** How many keys a load of sorted keys reads ahead. */
+const READ_AHEAD_KEYS = 128;
+
 const keyAt = (at: number) => bytes(`key/${1_000 + at}`);
 const between = (from: number, to: number) => ({ gte: keyAt(from), lt: keyAt(to) });
-const HEADS = { whole: emptyPartitionSet(), limit: 1_000 };
+const HEADERS_ONLY = { whole: emptyPartitionSet(), limit: 1_000 };
 
-async function withKeys(count: number, memory = SMALL_MEMORY) {
+async function openWithKeys(count: number, memory = SMALL_MEMORY) {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk, { memory });
   for (let at = 0; at < count; at++)
     node.replica.apply(applyCall(keyAt(at), recordOf(keyAt(at), 1)), 0);
   await node.time.advance(100);
-  const readsOf = async (choices: Partial<ReplicaScan>): Promise<number> => {
+  /** Scans a page, checks it against the disk, and returns how many entries it read from disk. */
+  const countDiskReads = async (choices: Partial<ReplicaScan>): Promise<number> => {
     const reads = () => disk.keysRead + disk.scanned.keys + disk.scanned.records;
     const before = reads();
-    const page = await pageOf(node, choices);
+    const page = await scanPage(node, choices);
     const after = reads();
     expect(page).toEqual(await pageOnDisk(disk, node, choices));
     return after - before;
   };
-  return { disk, node, readsOf };
+  return { disk, node, countDiskReads };
 }
 
 describe.each([
@@ -290,31 +297,33 @@ describe.each([
   ['a digest', { asDigest: true }],
 ])('a short scan for %s', (_, kind) => {
   test.each([false, true])('at first reads only what it needs (reverse: %s)', async (reverse) => {
-    const { readsOf } = await withKeys(300);
+    const { countDiskReads } = await openWithKeys(300);
     // Each scan starts next to the one before, like those of a stream's appends.
     for (let at = 140; at < 160; at++) {
+      // Each page reads one entry more than its limit, to see whether the range goes on.
       const start = reverse ? { lt: keyAt(at) } : { gte: keyAt(at) };
-      expect(await readsOf({ ...kind, ...start, reverse, limit: 1 })).toBe(2);
+      expect(await countDiskReads({ ...kind, ...start, reverse, limit: 1 })).toBe(2);
     }
   });
 
   test('loads keys if an earlier scan has read its first key', async () => {
-    const { readsOf } = await withKeys(300);
-    expect(await readsOf({ ...kind, ...between(10, 20) })).toBe(10);
-    expect(await readsOf({ ...kind, ...between(15, 25) })).toBe(10 + 128);
-    expect(await readsOf({ ...HEADS, ...between(16, 140) })).toBe(0);
+    const { countDiskReads } = await openWithKeys(300);
+    expect(await countDiskReads({ ...kind, ...between(10, 20) })).toBe(10);
+    expect(await countDiskReads({ ...kind, ...between(15, 25) })).toBe(10 + READ_AHEAD_KEYS);
+    expect(await countDiskReads({ ...HEADERS_ONLY, ...between(16, 140) })).toBe(0);
   });
 
   test('loads keys only once if it finds the same key from ever new starts', async () => {
-    const { node } = await withKeys(10);
+    const { node } = await openWithKeys(10);
     const { storeReads } = await node.replica.status();
     for (let now = 10; now < 30; now++)
-      await pageOf(node, { ...kind, lt: keyAt(now), reverse: true, limit: 1 });
+      await scanPage(node, { ...kind, lt: keyAt(now), reverse: true, limit: 1 });
+    // One read for each scan, and one load.
     expect(await node.replica.status()).toMatchObject({ storeReads: storeReads + 20 + 1 });
   });
 
   test('stops reading the store when many empty ranges are polled', async () => {
-    const { node } = await withKeys(0);
+    const { node } = await openWithKeys(0);
     const poll = async () => {
       for (let at = 0; at < 1_000; at++)
         await node.replica.scan(scanOf({ ...kind, ...between(at, at + 1) }), Infinity);
@@ -327,74 +336,75 @@ describe.each([
   });
 });
 
-test('a long count reads each key once, and keeps those beyond a short page', async () => {
-  const { readsOf } = await withKeys(600);
-  expect(await readsOf({ ...HEADS, ...between(0, 600), maxBytes: 1e6 })).toBe(600);
-  expect(await readsOf({ ...HEADS, ...between(256, 600), maxBytes: 1e6 })).toBe(0);
+test('a long count reads each key once, and caches the keys beyond the length of a short page', async () => {
+  const { countDiskReads } = await openWithKeys(600);
+  // A short page has up to 256 keys.
+  expect(await countDiskReads({ ...HEADERS_ONLY, ...between(0, 600), maxBytes: 1e6 })).toBe(600);
+  expect(await countDiskReads({ ...HEADERS_ONLY, ...between(256, 600), maxBytes: 1e6 })).toBe(0);
 });
 
 describe('a range that has been scanned twice', () => {
   test('serves other scans and counts in it without the disk, also after a new key', async () => {
-    const { node, readsOf } = await withKeys(100);
-    for (let i = 0; i < 2; i++) expect(await readsOf(between(10, 40))).toBeGreaterThan(0);
-    expect(await readsOf(between(15, 25))).toBe(0);
-    expect(await readsOf({ ...between(20, 30), reverse: true })).toBe(0);
+    const { node, countDiskReads } = await openWithKeys(100);
+    for (let i = 0; i < 2; i++) expect(await countDiskReads(between(10, 40))).toBeGreaterThan(0);
+    expect(await countDiskReads(between(15, 25))).toBe(0);
+    expect(await countDiskReads({ ...between(20, 30), reverse: true })).toBe(0);
     const added = bytes('key/1050+');
     await applyOne(node, added, recordOf(added, 1));
-    expect(await readsOf({ ...between(11, 100), ...HEADS })).toBe(0);
+    expect(await countDiskReads({ ...between(11, 100), ...HEADERS_ONLY })).toBe(0);
   });
 
-  test('keeps the records of a long page only if that is repeated', async () => {
-    const { readsOf } = await withKeys(300);
+  test('caches the records of a long page only if the page is repeated', async () => {
+    const { countDiskReads } = await openWithKeys(300);
     const long = { ...between(0, 300), limit: 1_000, maxBytes: 1e6 };
-    await readsOf(long);
+    await countDiskReads(long);
     // The second pass loads 128 keys, and the others are loaded once the records are in memory.
-    expect([await readsOf(long), await readsOf(long), await readsOf(long)]).toEqual([
-      128 + 300,
-      172,
-      0,
-    ]);
+    expect([
+      await countDiskReads(long),
+      await countDiskReads(long),
+      await countDiskReads(long),
+    ]).toEqual([READ_AHEAD_KEYS + 300, 300 - READ_AHEAD_KEYS, 0]);
   });
 
-  test('is cached beyond the key index only if it is polled', async () => {
+  test('is cached despite a full key index if the same page is repeated', async () => {
     const memory = { ...SMALL_MEMORY, indexBytes: 50 * INDEX_BYTES_PER_KEY };
-    const { readsOf } = await withKeys(100, memory);
-    expect(await readsOf(between(70, 80))).toBe(10);
-    await readsOf(between(70, 80));
-    expect(await readsOf(between(70, 80))).toBe(0);
+    const { countDiskReads } = await openWithKeys(100, memory);
+    expect(await countDiskReads(between(70, 80))).toBe(10);
+    await countDiskReads(between(70, 80));
+    expect(await countDiskReads(between(70, 80))).toBe(0);
   });
 
-  test('names a record that is damaged later', async () => {
-    const { disk, node } = await withKeys(20);
-    for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
+  test('reports a record that is damaged afterwards', async () => {
+    const { disk, node } = await openWithKeys(20);
+    for (let i = 0; i < 2; i++) await scanPage(node, HEADERS_ONLY);
     await disk.store
       .batch()
       .put(recordKey(keyAt(5)), recordOf(KEY, 1))
       .commit({ sync: true });
-    for (const choices of [between(1, 20), HEADS]) {
-      const page = await pageOf(node, choices);
+    for (const choices of [between(1, 20), HEADERS_ONLY]) {
+      const page = await scanPage(node, choices);
       expect(page).toMatchObject({ corrupt: [hexOf(keyAt(5))] });
       expect(page).toEqual(await pageOnDisk(disk, node, choices));
     }
   });
 
   test('has a key that damage had hidden and a write has replaced, after the next scrub', async () => {
-    const { disk, node } = await withKeys(20);
+    const { disk, node } = await openWithKeys(20);
     const hidden = keyAt(5);
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
-    for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
+    for (let i = 0; i < 2; i++) await scanPage(node, HEADERS_ONLY);
     await applyOne(node, hidden, recordOf(hidden, 2));
     const swept = node.replica.sweeper.sweep(partitionOf(hashKey(hidden, false)), PLAIN_SWEEP);
     await node.time.runReady();
     await swept;
-    expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });
+    expect(await scanPage(node, HEADERS_ONLY)).toMatchObject({ entries: { length: 20 } });
   });
 
   test('has a key that damage had hidden as soon as it is repaired', async () => {
-    const { disk, node } = await withKeys(20);
+    const { disk, node } = await openWithKeys(20);
     const hidden = keyAt(5);
     await disk.store.batch().del(recordKey(hidden)).commit({ sync: true });
-    for (let i = 0; i < 2; i++) await pageOf(node, HEADS);
+    for (let i = 0; i < 2; i++) await scanPage(node, HEADERS_ONLY);
     await readOne(node, hidden);
     const repaired = node.replica.sweeper.repair(
       hidden,
@@ -403,7 +413,7 @@ describe('a range that has been scanned twice', () => {
     );
     await node.time.runReady();
     expect(await repaired).toBe('replaced');
-    expect(await pageOf(node, HEADS)).toMatchObject({ entries: { length: 20 } });
+    expect(await scanPage(node, HEADERS_ONLY)).toMatchObject({ entries: { length: 20 } });
   });
 });
 
@@ -411,14 +421,14 @@ test('a horizon hides the header of an expired record, too', async () => {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
   await applyOne(node, KEY, recordFor({ key: KEY, atMs: 1, kind: 'expire' }));
-  const pass = closeGate(disk);
+  const resumeCommit = closeGate(disk);
   const horizon = horizonAt(1e9);
   const state = { promised: horizon, sealed: horizon, committed: horizon };
   const adopted = node.replica.horizons.adopt(partitionOf(hashKey(KEY, false)), state);
   await node.time.runReady();
   expect(await readOne(node, KEY, 'record')).toMatchObject({ kind: 'absent' });
   expect(await readOne(node, KEY, 'header')).toMatchObject({ kind: 'absent' });
-  pass();
+  resumeCommit();
   await node.time.runReady();
   await adopted;
 });
@@ -439,11 +449,11 @@ describe.each([
     return { disk, node };
   }
 
-  test('reads no value, and ends where a page that is made of records ends', async () => {
+  test('reads no value, and ends at the same key as a page that is built from records', async () => {
     const { disk, node } = await fill();
     for (let maxBytes = 1; maxBytes < 25_000; maxBytes += 499) {
       const request = { ...choices, maxBytes, gte: bytes(`a${maxBytes}`) };
-      expect(await pageOf(node, request)).toEqual(await pageOnDisk(disk, node, request));
+      expect(await scanPage(node, request)).toEqual(await pageOnDisk(disk, node, request));
     }
     expect([disk.scanned.records, disk.scanned.keys > 0]).toEqual([0, true]);
   });
@@ -452,47 +462,47 @@ describe.each([
     const { disk, node } = await fill((key, at) =>
       recordFor({ key, atMs: 1, kind: at >= 5 && (at + 10) % every === 0 ? 'expire' : 'put' }),
     );
-    const before = await pageOf(node, choices);
+    const before = await scanPage(node, choices);
     expect(before).toEqual(await pageOnDisk(disk, node, choices));
-    const pass = closeGate(disk);
+    const resumeCommit = closeGate(disk);
     const horizon = horizonAt(1e9);
     const state = { promised: horizon, sealed: horizon, committed: horizon };
     const adopted = node.replica.horizons.adopt(partitionOf(hashKey(middle, false)), state);
     const after = await pageOnDisk(disk, node, choices);
     expect(after).not.toEqual(before);
-    for (let i = 0; i < 3; i++) expect(await pageOf(node, choices)).toEqual(after);
-    pass();
+    for (let i = 0; i < 3; i++) expect(await scanPage(node, choices)).toEqual(after);
+    resumeCommit();
     await node.time.runReady();
     await adopted;
   });
 
   test('is not older than a batch that other readers can see already', async () => {
     const { disk, node } = await fill();
-    const tell = closeGate(disk, 'commitResultGate');
+    const reportCommit = closeGate(disk, 'commitResultGate');
     node.replica.apply(applyCall(middle, recordOf(middle, 2)), 0);
     await node.time.runReady();
-    expect(await pageOf(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
+    expect(await scanPage(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
     expect(disk.scanned.records).toBe(0);
-    tell();
+    reportCommit();
     await node.time.runReady();
   });
 
-  test('names a damaged key, and a record whose damage a read has found', async () => {
+  test('reports a damaged key, and a record whose damage a read has found', async () => {
     const { disk, node } = await fill();
     const garbled = bytes('key/11?');
     const foreign = recordOf(KEY, 1);
     await disk.store.batch().put(recordKey(garbled), foreign).commit({ sync: true });
-    expect(await pageOf(node, choices)).toMatchObject({ corrupt: [hexOf(garbled)] });
+    expect(await scanPage(node, choices)).toMatchObject({ corrupt: [hexOf(garbled)] });
     await disk.store.batch().put(recordKey(middle), foreign).commit({ sync: true });
     await readOne(node, middle);
-    expect(await pageOf(node, { ...choices, gte: middle })).toMatchObject({
+    expect(await scanPage(node, { ...choices, gte: middle })).toMatchObject({
       corrupt: [hexOf(middle)],
     });
   });
 
   test('asks for few keys at a time among large values', async () => {
     const { disk, node } = await fill((key, at) => recordOf(key, 1, 'x'.repeat(at < 6 ? 1e6 : 1)));
-    expect(await pageOf(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
+    expect(await scanPage(node, choices)).toEqual(await pageOnDisk(disk, node, choices));
     expect(disk.scanned.keys).toBeLessThan(10);
   });
 });
@@ -503,11 +513,11 @@ test('a page reads only one record more than it holds', async () => {
   for (let i = 0; i < 2_000; i++)
     node.replica.apply(applyCall(bytes(`${i}`), recordOf(bytes(`${i}`), 1)), 0);
   await node.time.advance(100);
-  await pageOf(node, { limit: 1_100 });
+  await scanPage(node, { limit: 1_100 });
   expect(disk.scanned.records).toBe(1_101);
 });
 
-describe('after any writes, reads, horizons and losses', () => {
+describe('after any writes, reads, horizons and failed commits,', () => {
   const KEYS = Array.from({ length: 12 }, (_, i) => bytes(`${i % 3}/${i}`));
   const key = fc.constantFrom(...KEYS);
   const partition = key.map((one) => partitionOf(hashKey(one, false)));
@@ -576,7 +586,7 @@ describe('after any writes, reads, horizons and losses', () => {
           // The last pages are cached ones, except for what has changed.
           for (const [round, written] of [...KEYS.slice(0, 7), ...KEYS.slice(0, 2)].entries()) {
             for (const range of ranges) {
-              expect(await pageOf(node, range)).toEqual(await pageOnDisk(disk, node, range));
+              expect(await scanPage(node, range)).toEqual(await pageOnDisk(disk, node, range));
             }
             if (round % 5 !== 4) continue;
             await applyOne(
@@ -589,8 +599,8 @@ describe('after any writes, reads, horizons and losses', () => {
             const [header, stored] = [replica.index.get(one), await disk.store.get(recordKey(one))];
             if (header !== undefined) expect(hexOf(header)).toBe(stored && hexOf(headerOf(stored)));
             if (stored !== undefined) expect(replica.index.mayHave(one)).toBe(true);
-            const first = await recordRead(node, one);
-            expect(await recordRead(node, one)).toEqual(first);
+            const first = await readRecord(node, one);
+            expect(await readRecord(node, one)).toEqual(first);
           }
         }),
         { seed: 8, numRuns: 60 },

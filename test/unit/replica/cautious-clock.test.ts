@@ -7,11 +7,14 @@ const HOUR_MS = 3_600_000;
 test('a wall clock that is set back is followed at once, and one that is set ahead after a day', async () => {
   const time = createVirtualTime();
   const { clock } = time;
-  const wall = new CautiousClock(clock);
-  const aheadMs = (): number => wall.wallMs() - clock.wallMs() + clock.skewMs;
+  const cautious = new CautiousClock(clock);
+  /** How far the cautious clock is ahead of the true time, which is the clock without its skew. */
+  const aheadMs = (): number => cautious.wallMs() - clock.wallMs() + clock.skewMs;
   for (const [skewMs, followedMs] of [
+    // A small step ahead is followed at once.
     [900, 900],
     [-HOUR_MS, -HOUR_MS],
+    // Correcting the clock is a large step ahead, so the cautious clock stays behind.
     [0, -HOUR_MS],
   ] as const) {
     clock.skewMs = skewMs;
@@ -27,13 +30,13 @@ test('a wall clock that is set back is followed at once, and one that is set ahe
 test('a wall clock that is corrected within a day is never followed ahead', async () => {
   const time = createVirtualTime();
   const { clock } = time;
-  const wall = new CautiousClock(clock);
+  const cautious = new CautiousClock(clock);
   for (let day = 0; day < 3; day++) {
     clock.skewMs = HOUR_MS;
-    expect(wall.wallMs()).toBe(clock.wallMs() - HOUR_MS);
+    expect(cautious.wallMs()).toBe(clock.wallMs() - HOUR_MS);
     await time.advance(20 * HOUR_MS);
     clock.skewMs = 0;
-    expect(wall.wallMs()).toBe(clock.wallMs());
+    expect(cautious.wallMs()).toBe(clock.wallMs());
     await time.advance(4 * HOUR_MS);
   }
 });

@@ -12,7 +12,7 @@ import { at, keyStateOf, KEY, KEY_HASH, PAXOS_FIELDS, recordAt } from './commit-
 const MINUTE_MS = 60_000;
 const WRITE = [keyStateOf(undefined, recordAt(9))];
 
-function bufferOn(horizon: Uint8Array = NO_HORIZON) {
+function createBuffer(horizon: Uint8Array = NO_HORIZON) {
   const time = createVirtualTime();
   const disk = { isHealthy: true, served: allPartitions(), reported: Promise.resolve() };
   const buffer = new ChangeBuffer({ clock: time.clock, random: seededRandom(1) });
@@ -22,52 +22,52 @@ function bufferOn(horizon: Uint8Array = NO_HORIZON) {
     horizonOf: () => horizon,
     whenReported: () => disk.reported,
   });
-  const told: string[] = [];
+  const callbacks: string[] = [];
   buffer.bytes = 1_000;
-  buffer.onChange = () => void told.push('change');
-  buffer.onWatched = () => void told.push('watched');
-  return { buffer, time, disk, told };
+  buffer.onChange = () => void callbacks.push('change');
+  buffer.onWatched = () => void callbacks.push('watched');
+  return { buffer, time, disk, callbacks };
 }
 
 describe('the change buffer', () => {
-  test('is empty until it is needed, but listeners get every commit', () => {
-    const { buffer, told } = bufferOn();
+  test('records nothing until it is needed, but its listeners get every commit', () => {
+    const { buffer, callbacks } = createBuffer();
     const heard: unknown[] = [];
     buffer.listeners.add((winners) => heard.push(winners));
     buffer.onWritten(WRITE);
-    expect([buffer.epoch, told, heard]).toEqual([undefined, [], [WRITE]]);
+    expect([buffer.epoch, callbacks, heard]).toEqual([undefined, [], [WRITE]]);
   });
 
-  test('is not filled by a replica that does not know its disk', () => {
-    const { buffer, disk, told } = bufferOn();
+  test('does not start recording while the replica is unhealthy', () => {
+    const { buffer, disk, callbacks } = createBuffer();
     disk.isHealthy = false;
-    expect([buffer.keepRecording(), buffer.recordForWatch(), told]).toEqual([
+    expect([buffer.keepRecording(), buffer.recordForWatch(), callbacks]).toEqual([
       undefined,
       undefined,
       [],
     ]);
   });
 
-  test('tells of writes, repairs and its end', () => {
-    const { buffer, told } = bufferOn();
+  test('calls onChange for a write, a repair and the end of its epoch', () => {
+    const { buffer, callbacks } = createBuffer();
     const epoch = buffer.keepRecording();
     buffer.onWritten([]);
     buffer.onWritten(WRITE);
     buffer.onRepaired(KEY, KEY_HASH, undefined);
     buffer.endEpoch();
-    expect([epoch?.position, buffer.epoch, told.length]).toEqual([2, undefined, 3]);
+    expect([epoch?.position, buffer.epoch, callbacks.length]).toEqual([2, undefined, 3]);
   });
 
   test('leaves out partitions that the replica does not serve yet', () => {
-    const { buffer, disk } = bufferOn();
+    const { buffer, disk } = createBuffer();
     const epoch = buffer.keepRecording();
     disk.served = emptyPartitionSet();
     buffer.onWritten(WRITE);
     expect(epoch?.position).toBe(0);
   });
 
-  test('counts as watched for a minute after a watcher came', async () => {
-    const { buffer, time, told } = bufferOn();
+  test('counts as watched for a minute after the last watch call', async () => {
+    const { buffer, time, callbacks } = createBuffer();
     const epoch = buffer.keepRecording();
     expect(buffer.watchedEpoch).toBeUndefined();
     buffer.recordForWatch();
@@ -75,11 +75,11 @@ describe('the change buffer', () => {
     await time.advance(MINUTE_MS - 1);
     expect(buffer.watchedEpoch).toBe(epoch);
     await time.advance(1);
-    expect([buffer.watchedEpoch, told]).toEqual([undefined, ['watched']]);
+    expect([buffer.watchedEpoch, callbacks]).toEqual([undefined, ['watched']]);
   });
 
-  test('is filled for an hour after it was last needed', async () => {
-    const { buffer, time } = bufferOn();
+  test('keeps recording for an hour after it was last needed', async () => {
+    const { buffer, time } = createBuffer();
     const epoch = buffer.keepRecording();
     await time.advance(60 * MINUTE_MS);
     buffer.onWritten(WRITE);
@@ -89,43 +89,94 @@ describe('the change buffer', () => {
     expect(buffer.epoch).toBeUndefined();
   });
 
-  test.each([true, false])(
-    'notes a comparison after the batch, if that is synced: %s',
-    async (is) => {
-      const { buffer, disk } = bufferOn();
-      const epoch = buffer.keepRecording() as Epoch;
-      const theirs = { epoch: 'ab', position: 7 };
-      disk.reported = is ? Promise.resolve() : Promise.reject(new Error('the disk failed'));
-      const compared = buffer.recordComparison(epoch, 'n2', 0, theirs);
-      buffer.onWritten(WRITE);
-      await compared;
-      const positions = [0, 1].map((reached) =>
-        epoch.comparisons.findResumePosition('n2', reached),
-      );
-      expect(positions).toEqual([undefined, is ? theirs : undefined]);
-    },
-  );
+  test.each([
+    { isSynced: true, outcome: 'records a comparison once the batch in flight is synced' },
+    { isSynced: false, outcome: 'ignores a comparison if the batch in flight fails' },
+  ])('$outcome', async ({ isSynced }) => {
+    const { buffer, disk } = createBuffer();
+    const epoch = buffer.keepRecording() as Epoch;
+    const theirs = { epoch: 'ab', position: 7 };
+    disk.reported = isSynced ? Promise.resolve() : Promise.reject(new Error('the disk failed'));
+    const compared = buffer.recordComparison(epoch, 'n2', 0, theirs);
+    buffer.onWritten(WRITE);
+    await compared;
+    // The write moves this buffer to position 1. Only a watch that has reached it may resume on
+    // n2.
+    const positions = [0, 1].map((reached) => epoch.comparisons.findResumePosition('n2', reached));
+    expect(positions).toEqual([undefined, isSynced ? theirs : undefined]);
+  });
 });
 
-const round = (changedMs: number, tombstone = false) =>
+/** The record that a Paxos round stores at time 9, for a key that last changed at `changedMs`. */
+const paxosRecord = (changedMs: number, tombstone = false) =>
   recordAt(9, { ...PAXOS_FIELDS, changed: at(changedMs), tombstone });
 
-describe('under a horizon at 5, a watcher sees', () => {
-  const repeated = recordAt(8, { ...PAXOS_FIELDS, changed: at(3) });
+describe('with a horizon at time 5,', () => {
+  const changedAt3 = recordAt(8, { ...PAXOS_FIELDS, changed: at(3) });
 
   test.each([
-    ['a plain delete at the horizon', undefined, recordAt(5, { tombstone: true }), 1],
-    ['a plain write at the version before', recordAt(3), recordAt(3, { expiresAtMs: 9 }), 1],
-    ["a round's value at the horizon", undefined, round(5), 1],
-    ["no round's tombstone at the horizon", undefined, round(5, true), 0],
-    ['none without a version either', recordAt(2, { tombstone: true }), round(0, true), 0],
-    ['one that replaces a value', recordAt(2), round(5, true), 1],
-    ['one of a delete that it may have missed', undefined, round(4, true), 1],
-    ['no value that a round repeats', repeated, round(3), 0],
-    ['one that a round changes', repeated, round(4), 1],
-    ['one if a header cannot tell', headerOf(repeated), round(0), 1],
-  ])('%s', (_, stored, winner, entries) => {
-    const { buffer } = bufferOn(encodeVersion(at(5)));
+    {
+      rule: 'a plain delete at the horizon is recorded',
+      stored: undefined,
+      winner: recordAt(5, { tombstone: true }),
+      entries: 1,
+    },
+    {
+      rule: 'a plain write with an unchanged version is recorded',
+      stored: recordAt(3),
+      winner: recordAt(3, { expiresAtMs: 9 }),
+      entries: 1,
+    },
+    {
+      rule: "a round's value at the horizon is recorded",
+      stored: undefined,
+      winner: paxosRecord(5),
+      entries: 1,
+    },
+    {
+      rule: "a round's tombstone at the horizon is skipped for an absent key",
+      stored: undefined,
+      winner: paxosRecord(5, true),
+      entries: 0,
+    },
+    {
+      rule: "a round's tombstone without a change time is skipped for a deleted key",
+      stored: recordAt(2, { tombstone: true }),
+      winner: paxosRecord(0, true),
+      entries: 0,
+    },
+    {
+      rule: "a round's tombstone is recorded if it replaces a value",
+      stored: recordAt(2),
+      winner: paxosRecord(5, true),
+      entries: 1,
+    },
+    {
+      rule: "a round's tombstone is recorded if it may be a delete that the replica missed",
+      stored: undefined,
+      winner: paxosRecord(4, true),
+      entries: 1,
+    },
+    {
+      rule: 'a value that a round only repeats is skipped',
+      stored: changedAt3,
+      winner: paxosRecord(3),
+      entries: 0,
+    },
+    {
+      rule: 'a value that a round changes is recorded',
+      stored: changedAt3,
+      winner: paxosRecord(4),
+      entries: 1,
+    },
+    {
+      rule: "a round's value is recorded if only the old record's header is known",
+      stored: headerOf(changedAt3),
+      winner: paxosRecord(0),
+      entries: 1,
+    },
+  ])('$rule', ({ stored, winner, entries }) => {
+    const { buffer } = createBuffer(encodeVersion(at(5)));
     const epoch = buffer.keepRecording();
     buffer.onWritten([keyStateOf(stored, winner)]);
     expect(epoch?.position).toBe(entries);

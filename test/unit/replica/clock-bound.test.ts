@@ -1,3 +1,6 @@
+// A node stores a *limit* on disk, and issues no version beyond it. After a crash, it continues
+// above the limit, and so never issues a version twice.
+
 import { expect, test } from 'vitest';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
 import { createFaultyDisk } from './faulty-disk.js';
@@ -16,7 +19,7 @@ async function stampOf({ replica, time }: TestReplica) {
   return stamping;
 }
 
-test('the first stamp waits for the limit on disk, later ones below it need no commit', async () => {
+test('the first stamp waits until the limit is on disk, and later stamps below it need no commit', async () => {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
   const commits = disk.commits;
@@ -124,7 +127,7 @@ test('the stamps of a node that keeps crashing do not run ahead of the wall cloc
   }
 });
 
-test('stamps are issued even if every sync takes longer than the usual limit is ahead', async () => {
+test('stamps are issued even if each sync takes longer than the limit is usually ahead', async () => {
   const disk = createFaultyDisk();
   const { replica, time } = await openTestReplica(disk);
   const syncSlowly = () => {

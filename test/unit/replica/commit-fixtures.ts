@@ -1,3 +1,6 @@
+// Builds records and key states for the tests of the group commit's parts, which run without a
+// whole replica. Most of those tests use a single key.
+
 import { expect } from 'vitest';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
@@ -23,9 +26,10 @@ import type { WriteRules } from '../../../src/replica/commit/record-group.js';
 export const KEY = bytes('k');
 export const KEY_HASH = hashKey(KEY, false);
 
+/** Builds the version with this wall time. */
 export const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 
-/** The field that makes a record one of a round. */
+/** A record with a deduplication table counts as written by a Paxos round. */
 export const PAXOS_FIELDS = { dedupTable: encodeDedupTable(ZERO_VERSION) };
 
 /** The fields of a record with an intent to write this value, or to delete. */
@@ -47,6 +51,7 @@ export function recordAt(
   return encodeRecord(key, { version: at(wallMs), tombstone: false, value: bytes('v'), ...fields });
 }
 
+/** Builds a key's state in a group: `stored` is on disk, and `winner` is about to replace it. */
 export function keyStateOf(
   stored?: Uint8Array,
   winner?: Uint8Array,
@@ -56,7 +61,7 @@ export function keyStateOf(
   return { ...place, stored, winner, failure: undefined };
 }
 
-/** One read of its store may take 1,000 bytes. It has not walked over the store yet. */
+/** Creates `KnownRecords` whose index is not loaded yet. One store read may take 1,000 bytes. */
 export function createKnownRecords(
   store: Store,
   { clock }: VirtualTime,

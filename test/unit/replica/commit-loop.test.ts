@@ -1,3 +1,5 @@
+// Tests `GroupCommit` by itself. group-commit.test.ts tests it as part of a replica.
+
 import { describe, expect, test, vi } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -23,8 +25,8 @@ import { applyCall, bytes, type ApplyChoices } from './fixtures.js';
 const META = bytes('meta');
 const MOVED = refused('PLACEMENT_CHANGED', 'moved');
 
-/** A group commit alone. Its queue takes two calls, and it refuses the placement version 2. */
-async function started() {
+/** Starts a group commit whose queue takes two calls, and which refuses the placement version 2. */
+async function startGroupCommit() {
   const time = createVirtualTime();
   const disk = createFaultyDisk();
   const store = await ReopeningStore.open(disk);
@@ -52,7 +54,7 @@ async function started() {
   });
   await time.runReady();
 
-  /** The answers to a write of KEY, now or later. */
+  /** Sends a write of KEY. Returns the array that receives its response. */
   function write(wallMs: number, choices?: ApplyChoices) {
     const call = applyCall(KEY, recordAt(wallMs), choices);
     const refusal = commit.apply(call, 0);
@@ -67,29 +69,44 @@ async function started() {
     return refusal ? [refusal] : answers;
   }
 
-  /** Lets all work end, and tells how each promise has ended, such as `STORE_FAILED unknown`. */
-  async function endsOf(all: readonly Promise<unknown>[]): Promise<string[]> {
-    const ends = all.map(() => 'waits');
+  /**
+   * Runs all work that is ready. Returns for each promise 'done', 'waits', or the code and outcome
+   * of its error, such as `STORE_FAILED unknown`.
+   */
+  async function outcomesOf(all: readonly Promise<unknown>[]): Promise<string[]> {
+    const outcomes = all.map(() => 'waits');
     for (const [i, promise] of all.entries()) {
       promise.then(
-        () => (ends[i] = 'done'),
-        ({ code, outcome }: KvError) => (ends[i] = `${code} ${outcome}`),
+        () => (outcomes[i] = 'done'),
+        ({ code, outcome }: KvError) => (outcomes[i] = `${code} ${outcome}`),
       );
     }
     await time.runReady();
-    return ends;
+    return outcomes;
   }
 
-  const endOf = async (promise: Promise<unknown>) => (await endsOf([promise]))[0];
+  const outcomeOf = async (promise: Promise<unknown>) => (await outcomesOf([promise]))[0];
 
-  return { time, disk, store, known, promises, logged, commit, write, prepare, endOf, endsOf };
+  return {
+    time,
+    disk,
+    store,
+    known,
+    promises,
+    logged,
+    commit,
+    write,
+    prepare,
+    outcomeOf,
+    outcomesOf,
+  };
 }
 
 const putMeta = (batch: StoreBatch): void => void batch.put(META, KEY);
 
 describe('the group commit', () => {
-  test('counts what it applies, keeps and finds damaged', async () => {
-    const { time, disk, known, commit, write } = await started();
+  test('counts the records that it applies, keeps and finds corrupt', async () => {
+    const { time, disk, known, commit, write } = await startGroupCommit();
     for (const wallMs of [2, 1, 1]) {
       write(wallMs);
       expect(commit.waiting).toBe(1);
@@ -106,15 +123,18 @@ describe('the group commit', () => {
   test.each([
     [{ deadlineMs: 0 }, DEADLINE_PASSED],
     [{ placementVersion: 2 }, MOVED],
-  ])('checks a call again when its turn comes: %j', async (choices, refusal) => {
-    const { time, disk, write } = await started();
-    const answers = write(1, choices);
-    await time.runReady();
-    expect([answers, disk.commits]).toEqual([[refusal], 0]);
-  });
+  ])(
+    'refuses a call that is no longer valid when it leaves the queue: %j',
+    async (choices, refusal) => {
+      const { time, disk, write } = await startGroupCommit();
+      const answers = write(1, choices);
+      await time.runReady();
+      expect([answers, disk.commits]).toEqual([[refusal], 0]);
+    },
+  );
 
-  test('syncs a promise once, answers it, and ends it with a record above it', async () => {
-    const { time, disk, promises, write, prepare } = await started();
+  test('syncs several prepares in one batch, and ends their promise with a record at its ballot', async () => {
+    const { time, disk, promises, write, prepare } = await startGroupCommit();
     const answers = [prepare(5), prepare(6), prepare(7)];
     await time.runReady();
     const promised = { kind: 'promised' };
@@ -127,19 +147,19 @@ describe('the group commit', () => {
     expect(promises.size).toBe(0);
   });
 
-  test('tells its meter and the snapshots of each phase, and times its groups', async () => {
-    const { time, disk, store, known, commit, write } = await started();
-    const told: string[] = [];
-    const tell =
+  test('reports each phase to its meter and the snapshots, and measures how long a group takes', async () => {
+    const { time, disk, store, known, commit, write } = await startGroupCommit();
+    const phaseLog: string[] = [];
+    const logPhase =
       (name: string) =>
       (value?: object | number | boolean): void =>
-        void told.push(typeof value === 'object' ? name : `${name}(${String(value ?? '')})`);
+        void phaseLog.push(typeof value === 'object' ? name : `${name}(${String(value ?? '')})`);
     const [onWorkQueued, onCommitStarted, onLookupDone, onCommitEnded] = [
       'queued',
       'began',
       'lookedUp',
       'ended',
-    ].map(tell);
+    ].map(logPhase);
     store.meter = {
       onWorkQueued,
       onCommitStarted,
@@ -147,7 +167,7 @@ describe('the group commit', () => {
       onCommitEnded,
       timeRead: (reading) => reading,
     } as DiskMeter;
-    known.snapshots = { beforeBatch: tell('snapshots') } as unknown as Snapshots;
+    known.snapshots = { beforeBatch: logPhase('snapshots') } as unknown as Snapshots;
     const open = closeGate(disk);
     write(2);
     await time.advance(30);
@@ -158,46 +178,46 @@ describe('the group commit', () => {
     write(1);
     await time.runReady();
     const phases = 'queued() began(1) lookedUp() snapshots';
-    expect(told.join(' ')).toBe(`${phases} ended(true) ${phases} ended(false)`);
+    expect(phaseLog.join(' ')).toBe(`${phases} ended(true) ${phases} ended(false)`);
   });
 
-  test('that stops answers what it has accepted, and refuses all else', async () => {
-    const { disk, known, commit, write, prepare, endOf } = await started();
+  test('responds to the calls that it has accepted when it stops, and refuses later ones', async () => {
+    const { disk, known, commit, write, prepare, outcomeOf } = await startGroupCommit();
     const open = closeGate(disk);
     const accepted = write(1);
     const stopped = commit.stop();
     expect([write(2), prepare(3)]).toEqual([[STOPPING], [STOPPING]]);
-    expect(await endOf(commit.putMeta(META, KEY))).toBe('UNAVAILABLE none');
-    expect(await endOf(stopped)).toBe('waits');
+    expect(await outcomeOf(commit.putMeta(META, KEY))).toBe('UNAVAILABLE none');
+    expect(await outcomeOf(stopped)).toBe('waits');
     open();
     expect([await stopped, accepted]).toEqual([true, [{ kind: 'applied' }]]);
     expect(known.indexLoader.isComplete).toBe(false);
   });
 });
 
-describe('a change', () => {
+describe('a metadata change', () => {
   test('is written once', async () => {
-    const { disk, store, commit, endOf } = await started();
-    expect(await endOf(commit.putMeta(META, KEY))).toBe('done');
+    const { disk, store, commit, outcomeOf } = await startGroupCommit();
+    expect(await outcomeOf(commit.putMeta(META, KEY))).toBe('done');
     expect([await store.get(META), disk.commits]).toEqual([KEY, 1]);
   });
 
   test.each([
     [new KvError('REFUSED', 'no'), 'REFUSED none'],
     [new Error('no'), 'STORE_FAILED none'],
-  ])('that throws %s has no effect', async (error, end) => {
-    const { disk, commit, endOf } = await started();
+  ])('has no effect if it throws %s', async (error, end) => {
+    const { disk, commit, outcomeOf } = await startGroupCommit();
     const change = commit.addToNextBatch(() => {
       throw error;
     });
-    expect([await endOf(change), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
+    expect([await outcomeOf(change), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
     expect(commit.problem).toBeUndefined();
   });
 });
 
-describe('a task', () => {
-  test('removes a record with its index entry, and tells memory after the sync', async () => {
-    const { time, disk, store, known, commit, write, endOf } = await started();
+describe('an exclusive task', () => {
+  test('removes a record with its segment index entry, and updates memory only after the sync', async () => {
+    const { time, disk, store, known, commit, write, outcomeOf } = await startGroupCommit();
     write(1);
     await time.runReady();
     const stored = () => store.getMany([recordKey(KEY), segmentEntryKey(KEY_HASH, KEY)]);
@@ -205,13 +225,13 @@ describe('a task', () => {
     const open = closeGate(disk);
     const header = headerOf(recordAt(1));
     const task = commit.runExclusive(async (batch) => commit.remove(batch, KEY, KEY_HASH, header));
-    expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
+    expect([await outcomeOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
       'waits',
       true,
       true,
     ]);
     open();
-    expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
+    expect([await outcomeOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
       'done',
       false,
       false,
@@ -223,31 +243,32 @@ describe('a task', () => {
     ['adds nothing', () => Promise.resolve(), 'done'],
     ['throws', () => Promise.reject(new KvError('REFUSED', 'no')), 'REFUSED none'],
   ])('that %s writes nothing', async (_, run, end) => {
-    const { disk, commit, endOf } = await started();
-    expect([await endOf(commit.runExclusive(run)), disk.commits, disk.discarded]).toEqual([
+    const { disk, commit, outcomeOf } = await startGroupCommit();
+    expect([await outcomeOf(commit.runExclusive(run)), disk.commits, disk.discarded]).toEqual([
       end,
       0,
       1,
     ]);
   });
 
-  test('whose sync fails does not update memory, and the change beside it has no effect', async () => {
-    const { disk, commit, endsOf } = await started();
+  test('whose sync fails does not update memory, and the change queued with it has no effect', async () => {
+    const { disk, commit, outcomesOf } = await startGroupCommit();
     const onDone = vi.fn();
     disk.failNextCommit = 'lost';
     const task = commit.runExclusive(async (batch) => {
       putMeta(batch);
       return onDone;
     });
-    const ends = await endsOf([task, commit.addToNextBatch(putMeta)]);
-    expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none']);
+    const outcomes = await outcomesOf([task, commit.addToNextBatch(putMeta)]);
+    expect(outcomes).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none']);
     expect([onDone.mock.calls, disk.commits]).toEqual([[], 1]);
   });
 });
 
 describe('a failed sync', () => {
-  test('leaves its own calls unknown, and refuses for good all that wait', async () => {
-    const { time, disk, known, logged, commit, write, prepare, endsOf } = await started();
+  test('gives its own calls an unknown outcome, and refuses all queued calls without running them', async () => {
+    const { time, disk, known, logged, commit, write, prepare, outcomesOf } =
+      await startGroupCommit();
     const open = closeGate(disk);
     disk.failNextCommit = 'written';
     const own = [write(1), prepare(2)];
@@ -257,8 +278,8 @@ describe('a failed sync', () => {
     const never = vi.fn(() => Promise.resolve());
     const others = [commit.addToNextBatch(() => void never()), commit.runExclusive(never)];
     open();
-    const ends = await endsOf([ownChange, ...others]);
-    expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none', 'STORE_FAILED none']);
+    const outcomes = await outcomesOf([ownChange, ...others]);
+    expect(outcomes).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none', 'STORE_FAILED none']);
     const kinds = [...own, ...waiting].flat().map(({ kind }) => kind);
     expect(kinds).toEqual(['failed', 'failed', 'refused', 'refused']);
     expect([never.mock.calls, logged]).toEqual([[], ['disk.failed', 'disk.recovered']]);
@@ -266,8 +287,8 @@ describe('a failed sync', () => {
     expect([commit.commitCounter, known.header(KEY, KEY_HASH)]).toEqual([1, headerOf(recordAt(1))]);
   });
 
-  test('is followed by an attempt to open the store every second, with each obstacle logged once', async () => {
-    const { time, disk, known, logged, commit, write, prepare } = await started();
+  test('is followed by an attempt to reopen the store every second, and each reason for failing is logged once', async () => {
+    const { time, disk, known, logged, commit, write, prepare } = await startGroupCommit();
     Object.assign(disk, { failNextCommit: 'lost', hasSpace: false, openFailures: 2 });
     write(1);
     await time.advance(1_000);

@@ -34,7 +34,7 @@ import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 
 const random = seededRandom(5);
 
-const claim = (opener: StoreOpener, identity = IDENTITY) =>
+const openFolder = (opener: StoreOpener, identity = IDENTITY) =>
   openDataFolder(opener, {
     identity,
     clock: createVirtualTime().clock,
@@ -56,15 +56,15 @@ describe('a data folder', () => {
 
   beforeEach(async () => {
     disk = createMemoryStoreOpener();
-    await closeDataFolder(await claim(disk), true);
+    await closeDataFolder(await openFolder(disk), true);
   });
 
-  test('is claimed when it is empty, and keeps its incarnation', async () => {
-    const fresh = await claim(createMemoryStoreOpener());
+  test('is initialized when it is empty, and keeps its incarnation afterwards', async () => {
+    const fresh = await openFolder(createMemoryStoreOpener());
     expect(fresh).toMatchObject({ stoppedCleanly: true, commitCounter: 0, clockBoundMs: 0 });
-    const first = await claim(disk);
+    const first = await openFolder(disk);
     await closeDataFolder(first, true);
-    const second = await claim(disk);
+    const second = await openFolder(disk);
     expect(first.incarnation).toHaveLength(8);
     expect(second.incarnation).toEqual(first.incarnation);
     expect(Uint8Array.from(fresh.incarnation)).not.toEqual(Uint8Array.from(first.incarnation));
@@ -79,26 +79,26 @@ describe('a data folder', () => {
     await expect(restoreSalvagedMetadata(store, options)).rejects.toThrow('nothing in it');
   });
 
-  test('knows after a stop whether it was a clean one', async () => {
-    const clean = await claim(disk);
+  test('records whether the last stop was clean', async () => {
+    const clean = await openFolder(disk);
     expect(clean.stoppedCleanly).toBe(true);
-    // A crash: the store is closed without the mark of a clean stop.
+    // A crash: the store is closed without the clean shutdown marker.
     await closeDataFolder(clean, false);
-    const crashed = await claim(disk);
+    const crashed = await openFolder(disk);
     expect(crashed.stoppedCleanly).toBe(false);
     await closeDataFolder(crashed, true);
-    expect((await claim(disk)).stoppedCleanly).toBe(true);
+    expect((await openFolder(disk)).stoppedCleanly).toBe(true);
   });
 
   test('of another cluster is refused with both names', async () => {
     await expect(
-      claim(disk, { ...IDENTITY, clusterId: 'c-2', clusterName: 'towns' }),
+      openFolder(disk, { ...IDENTITY, clusterId: 'c-2', clusterName: 'towns' }),
     ).rejects.toMatchObject({
       code: 'WRONG_CLUSTER',
       outcome: 'none',
       message: expect.stringMatching(/'cities'.*'towns'/) as unknown,
     });
-    await expect(claim(disk, { ...IDENTITY, clusterId: 'c-2' })).rejects.toMatchObject({
+    await expect(openFolder(disk, { ...IDENTITY, clusterId: 'c-2' })).rejects.toMatchObject({
       code: 'WRONG_CLUSTER',
       message: expect.stringContaining('another member list') as unknown,
       advice: expect.stringContaining('fixed at the first start') as unknown,
@@ -106,20 +106,20 @@ describe('a data folder', () => {
   });
 
   test('of another node is refused with both names', async () => {
-    await expect(claim(disk, { ...IDENTITY, nodeId: 'n2' })).rejects.toMatchObject({
+    await expect(openFolder(disk, { ...IDENTITY, nodeId: 'n2' })).rejects.toMatchObject({
       code: 'WRONG_CLUSTER',
       message: expect.stringMatching(/'n1'.*'n2'/) as unknown,
     });
   });
 
   test('still belongs to its node after others were refused', async () => {
-    await expect(claim(disk, { ...IDENTITY, nodeId: 'n2' })).rejects.toThrow();
-    expect((await claim(disk)).stoppedCleanly).toBe(true);
+    await expect(openFolder(disk, { ...IDENTITY, nodeId: 'n2' })).rejects.toThrow();
+    expect((await openFolder(disk)).stoppedCleanly).toBe(true);
   });
 
   test('of an unknown format is refused with both formats', async () => {
     await put(disk, FORMAT_KEY, sealNumber(FORMAT_KEY, FOLDER_FORMAT + 1));
-    await expect(claim(disk)).rejects.toMatchObject({
+    await expect(openFolder(disk)).rejects.toMatchObject({
       code: 'INCOMPATIBLE',
       message: expect.stringMatching(
         new RegExp(`format ${FOLDER_FORMAT + 1}.*format ${FOLDER_FORMAT}`),
@@ -129,14 +129,14 @@ describe('a data folder', () => {
 
   test('that is finalized stays closed to release 0.1.0 if it loses its list of features', async () => {
     await put(disk, FORMAT_KEY, sealNumber(FORMAT_KEY, FOLDER_FORMAT));
-    const { store } = await claim(disk);
+    const { store } = await openFolder(disk);
     expect(await readMetaNumber(store, FORMAT_KEY)).toBe(FOLDER_FORMAT);
   });
 
   test("with another program's database is refused, and not changed", async () => {
     const foreign = createMemoryStoreOpener();
     await put(foreign, Buffer.from('somebody'), Buffer.from('else'));
-    await expect(claim(foreign)).rejects.toMatchObject({ code: 'INCOMPATIBLE' });
+    await expect(openFolder(foreign)).rejects.toMatchObject({ code: 'INCOMPATIBLE' });
     const store = await foreign.open();
     const cursor = store.cursor({ gte: Buffer.alloc(0), lt: Buffer.alloc(3, 0xff) });
     expect(await cursor.next(10)).toHaveLength(1);
@@ -148,17 +148,17 @@ describe('a data folder', () => {
     await store.close();
     sealed.writeUInt8(sealed.readUInt8(9) ^ 4, 9);
     await put(disk, IDENTITY_KEY, sealed);
-    await expect(claim(disk)).rejects.toMatchObject({
+    await expect(openFolder(disk)).rejects.toMatchObject({
       code: 'STORE_FAILED',
       message: expect.stringContaining("'identity' fails its checksum") as unknown,
     });
   });
 
   test('that is open already is refused, and can be opened once it is closed', async () => {
-    const folder = await claim(disk);
-    await expect(claim(disk)).rejects.toMatchObject({ code: 'LOCKED' });
+    const folder = await openFolder(disk);
+    await expect(openFolder(disk)).rejects.toMatchObject({ code: 'LOCKED' });
     await closeDataFolder(folder, true);
-    await closeDataFolder(await claim(disk), true);
+    await closeDataFolder(await openFolder(disk), true);
   });
 
   test.each([
@@ -167,12 +167,12 @@ describe('a data folder', () => {
     ['corrupt', 'is damaged'],
     ['failed', 'the disk failed'],
   ] as const)('on a disk that is %s is refused with that reason', async (reason, words) => {
-    const sick: StoreOpener = {
+    const failingDisk: StoreOpener = {
       ...createMemoryStoreOpener(),
       open: () => Promise.reject(new StoreError(reason, 'LevelDB says no')),
       hasSpaceToOpen: async () => false,
     };
-    await expect(claim(sick)).rejects.toMatchObject({
+    await expect(openFolder(failingDisk)).rejects.toMatchObject({
       code: 'STORE_FAILED',
       node: 'n1',
       message: expect.stringMatching(new RegExp(`${words}.*LevelDB says no`)) as unknown,
@@ -189,24 +189,26 @@ describe('a data folder in LevelDB', () => {
 
   test('is locked while it is open, and has its data and its owner afterwards', async () => {
     const opener = createLevelStoreOpener(path);
-    const folder = await claim(opener);
-    await expect(claim(createLevelStoreOpener(path))).rejects.toMatchObject({ code: 'LOCKED' });
+    const folder = await openFolder(opener);
+    await expect(openFolder(createLevelStoreOpener(path))).rejects.toMatchObject({
+      code: 'LOCKED',
+    });
     await closeDataFolder(folder, true);
-    const again = await claim(opener);
+    const again = await openFolder(opener);
     expect(Buffer.compare(again.incarnation, folder.incarnation)).toBe(0);
     expect(again.stoppedCleanly).toBe(true);
     await closeDataFolder(again, true);
   });
 
-  test('whose block is damaged while it is open refuses pages that would lack keys of that block', async () => {
+  test('refuses a scan page that would lack the keys of a block that was damaged while it was open', async () => {
     const opener = createLevelStoreOpener(path);
-    const folder = await claim(opener);
+    const folder = await openFolder(opener);
     const batch = folder.store.batch();
     for (let i = 0; i < 2_000; i++) batch.put(recordKey(keyOf(i)), recordOf(keyOf(i), i));
     await batch.commit({ sync: true });
     await closeDataFolder(folder, true);
     // LevelDB writes its log to a table when it opens the store.
-    const damaged = await claim(opener);
+    const damaged = await openFolder(opener);
     const tables = (await readdir(path)).filter((name) => name.endsWith('.ldb')).sort();
     const table = join(path, tables[0] ?? '');
     const content = await readFile(table);

@@ -13,12 +13,11 @@ export interface FaultyDisk extends StoreOpener {
   failNextCommit: 'written' | 'lost' | undefined;
   /** The next put into a batch throws. */
   failNextPut: boolean;
-  /**
-   * How many batches were discarded. The port requires that of every batch that is not committed.
-   */
+  /** How many batches were discarded, as each batch that is not committed must be. */
   readonly discarded: number;
   /** How many of the next attempts to open the store fail. */
   openFailures: number;
+  /** The result of `hasSpaceToOpen`. */
   hasSpace: boolean;
   /** Reads of this key fail, as LevelDB's do on a damaged block. */
   damagedKey: Uint8Array | undefined;
@@ -30,12 +29,13 @@ export interface FaultyDisk extends StoreOpener {
    * While set, reads wait for it before they return their result, which may be outdated by then.
    */
   readResultGate: Promise<void> | undefined;
-  /** While set, the walk over all records waits for it. */
+  /** While set, the scan that loads the key index waits for it. */
   indexLoadGate: Promise<void> | undefined;
-  /** How many keys have been read, and how many commits begun. */
+  /** How many keys have been read by point reads. */
   readonly keysRead: number;
+  /** How many commits have begun. */
   readonly commits: number;
-  /** How many entries cursors have returned, with values and without. */
+  /** How many entries cursors have returned: with values (`records`), and without (`keys`). */
   readonly scanned: { records: number; keys: number };
   /** The open store, for direct access by the test. */
   readonly store: Store;
@@ -68,7 +68,7 @@ export function createFaultyDisk(): FaultyDisk {
         throw new StoreError('failed', 'the disk is still sick');
       }
       open = await opener.open();
-      return faulty(open);
+      return withFaults(open);
     },
     hasSpaceToOpen: async () => disk.hasSpace,
     verify: () => opener.verify(),
@@ -84,7 +84,7 @@ export function createFaultyDisk(): FaultyDisk {
     }
   };
 
-  const faulty = (store: Store): Store => ({
+  const withFaults = (store: Store): Store => ({
     async get(key) {
       checkKey(key);
       return store.get(key);
@@ -155,17 +155,17 @@ export function createFaultyDisk(): FaultyDisk {
   return disk;
 }
 
-/** Commits, or whatever `gate` stands for, wait until the returned function is called. */
+/** Makes the operations that wait for this gate block until the returned function is called. */
 export function closeGate(
   disk: FaultyDisk,
   gate: 'commitGate' | 'commitResultGate' | 'readResultGate' | 'indexLoadGate' = 'commitGate',
 ): () => void {
-  let pass: (() => void) | undefined;
+  let release: (() => void) | undefined;
   disk[gate] = new Promise((resolve) => {
-    pass = resolve;
+    release = resolve;
   });
   return () => {
     disk[gate] = undefined;
-    pass?.();
+    release?.();
   };
 }

@@ -1,3 +1,6 @@
+// Builds records, calls and replicas for the tests of `LocalReplica`. Times named `atMs` count from
+// the start of the virtual wall clock.
+
 import { computeQueueBounds } from '../../../src/replica/commit/apply-queue.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { createInitialList } from '../../../src/core/members/member-list.js';
@@ -43,16 +46,13 @@ export function bytes(text: string): Buffer {
   return Buffer.from(text, 'utf8');
 }
 
-/** A record of `key` with the version `atMs` after the start of the virtual wall clock. */
+/** Builds a plain record whose version has the time `atMs`. */
 export function recordOf(key: Uint8Array, atMs: number, value = `value at ${atMs}`): Uint8Array {
   const version = { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 1, writerLo: 1 };
   return encodeRecord(key, { version, tombstone: false, value: bytes(value) });
 }
 
-/**
- * The record that a round of another writer proposes at `atMs` after the start of the virtual
- * wall clock.
- */
+/** Builds a record as a Paxos round proposes it, with another writer id than {@link recordOf}. */
 export function proposalOf(key: Uint8Array, atMs: number, leased = false): Uint8Array {
   const version = { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 2, writerLo: 2 };
   const dedupTable = encodeDedupTable(ZERO_VERSION);
@@ -73,7 +73,7 @@ export interface ApplyChoices {
 }
 
 export interface TestApply extends ApplyCall {
-  /** In the order in which they came. */
+  /** The responses, in the order of their arrival. */
   readonly answers: ApplyResponse[];
 }
 
@@ -163,7 +163,7 @@ export function singleNodeOptions(nodeId = IDENTITY.nodeId) {
   } satisfies Partial<LocalReplicaOptions>;
 }
 
-/** A replica under virtual time. Its filter of keys is complete. */
+/** Opens a replica on virtual time, and waits until its key index is loaded. */
 export async function openTestReplica(
   opener: StoreOpener,
   choices: Partial<LocalReplicaOptions> = {},
@@ -175,7 +175,8 @@ export async function openTestReplica(
     clock: time.clock,
     timers: time.timers,
     random: seededRandom(1),
-    // Laws open thousands of replicas, whose caches would keep the garbage collector busy.
+    // Property tests open thousands of replicas, whose caches would keep the garbage collector
+    // busy.
     memory: { ...SMALL_MEMORY, recordBytes: 256 * 1024 },
     queueBounds: computeQueueBounds(choices.memory),
     ...choices,

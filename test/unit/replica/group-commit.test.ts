@@ -1,3 +1,6 @@
+// Tests the group commit through a whole replica on a faulty disk. commit-loop.test.ts tests
+// `GroupCommit` by itself.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareRecords } from '../../../src/core/records/record.js';
@@ -26,7 +29,8 @@ const PING = { from: 'n9', gossipUpdates: [] };
 
 const KEY = bytes('key');
 
-function say(answer: ApplyResponse | undefined): string {
+/** Describes a response. `kept 5` means that the record with the time 5 stays on disk. */
+function summarize(answer: ApplyResponse | undefined): string {
   if (answer === undefined) return 'nothing yet';
   if (answer.kind === 'applied') return 'applied';
   if (answer.kind === 'kept') return `kept ${stampedAt(answer.header)}`;
@@ -37,7 +41,8 @@ function send({ replica }: TestReplica, calls: readonly TestApply[]): void {
   calls.forEach((call, slot) => replica.apply(call, slot));
 }
 
-const said = (calls: readonly TestApply[]) => calls.map((call) => say(call.answers[0]));
+const summarizeAll = (calls: readonly TestApply[]) =>
+  calls.map((call) => summarize(call.answers[0]));
 
 describe('the group commit', () => {
   test('answers after the sync, and never within the call', async () => {
@@ -51,10 +56,10 @@ describe('the group commit', () => {
     expect(call.answers).toEqual([]);
     open();
     await node.time.runReady();
-    expect(said([call])).toEqual(['applied']);
+    expect(summarizeAll([call])).toEqual(['applied']);
   });
 
-  test('calls that arrive while a batch is written share the next one', async () => {
+  test('puts the calls that arrive while a batch is written into one further batch', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     const before = disk.commits;
@@ -67,11 +72,11 @@ describe('the group commit', () => {
     expect(disk.commits).toBe(before + 1);
     open();
     await node.time.runReady();
-    expect(said(calls)).toEqual(['applied', 'applied', 'applied']);
+    expect(summarizeAll(calls)).toEqual(['applied', 'applied', 'applied']);
     expect(disk.commits).toBe(before + 2);
   });
 
-  test('of several calls for a key the newest is stored, and each caller is told what is on disk', async () => {
+  test('stores the newest of several records for a key, and tells each caller what is on disk', async () => {
     const node = await openTestReplica(createFaultyDisk());
     const newest = recordOf(KEY, 5);
     const calls = [
@@ -82,21 +87,21 @@ describe('the group commit', () => {
     ];
     send(node, calls);
     await node.time.runReady();
-    expect(said(calls)).toEqual(['kept 5', 'applied', 'kept 5', 'kept 5']);
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 4)))).toBe('kept 5');
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 6)))).toBe('applied');
+    expect(summarizeAll(calls)).toEqual(['kept 5', 'applied', 'kept 5', 'kept 5']);
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 4)))).toBe('kept 5');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 6)))).toBe('applied');
   });
 
-  test('a group that changes nothing writes nothing', async () => {
+  test('writes nothing for a group that changes nothing', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 5));
     const commits = disk.commits;
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 5)))).toBe('kept 5');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 5)))).toBe('kept 5');
     expect(disk.commits).toBe(commits);
   });
 
-  test('neither new keys nor stored ones are read from disk, also after a restart', async () => {
+  test('reads neither new nor stored keys from disk, even after a restart', async () => {
     const disk = createFaultyDisk();
     const first = await openTestReplica(disk);
     const before = disk.keysRead;
@@ -106,48 +111,50 @@ describe('the group commit', () => {
 
     const second = await openTestReplica(disk);
     const opened = disk.keysRead;
-    expect(say(await applyOne(second, KEY, recordOf(KEY, 2)))).toBe('kept 3');
-    expect(say(await applyOne(second, KEY, recordOf(KEY, 4)))).toBe('applied');
-    expect(say(await applyOne(second, bytes('new'), recordOf(bytes('new'), 1)))).toBe('applied');
+    expect(summarize(await applyOne(second, KEY, recordOf(KEY, 2)))).toBe('kept 3');
+    expect(summarize(await applyOne(second, KEY, recordOf(KEY, 4)))).toBe('applied');
+    expect(summarize(await applyOne(second, bytes('new'), recordOf(bytes('new'), 1)))).toBe(
+      'applied',
+    );
     expect(disk.keysRead).toBe(opened);
   });
 
-  test('the longest key is not read from disk either', async () => {
+  test('does not read the longest possible key from disk either', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     const long = Buffer.alloc(4_096, 'k');
     const before = disk.keysRead;
-    expect(say(await applyOne(node, long, recordOf(long, 2)))).toBe('applied');
+    expect(summarize(await applyOne(node, long, recordOf(long, 2)))).toBe('applied');
     expect(disk.keysRead).toBe(before);
-    expect(say(await applyOne(node, long, recordOf(long, 1)))).toBe('kept 2');
+    expect(summarize(await applyOne(node, long, recordOf(long, 1)))).toBe('kept 2');
     expect(disk.keysRead).toBe(before);
   });
 
-  test('every key is looked up until the walk over the disk has ended, and none is missed later', async () => {
+  test('reads each key from disk until the index is loaded, and misses no key afterwards', async () => {
     const disk = createFaultyDisk();
     const long = Buffer.alloc(300, 'k');
     const first = await openTestReplica(disk);
     await applyOne(first, KEY, recordOf(KEY, 5));
     await closeReplica(first);
 
-    const openWalk = closeGate(disk, 'indexLoadGate');
+    const resumeIndexLoad = closeGate(disk, 'indexLoadGate');
     const node = await openTestReplica(disk);
     const opened = disk.keysRead;
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('kept 5');
-    expect(say(await applyOne(node, long, recordOf(long, 5)))).toBe('applied');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('kept 5');
+    expect(summarize(await applyOne(node, long, recordOf(long, 5)))).toBe('applied');
     expect(disk.keysRead).toBe(opened + 2);
     expect((await node.replica.status()).filterComplete).toBe(false);
 
-    openWalk();
+    resumeIndexLoad();
     await node.time.runReady();
     expect((await node.replica.status()).filterComplete).toBe(true);
-    expect(say(await applyOne(node, long, recordOf(long, 3)))).toBe('kept 5');
+    expect(summarize(await applyOne(node, long, recordOf(long, 3)))).toBe('kept 5');
     expect(disk.keysRead).toBe(opened + 2);
     await applyOne(node, bytes('new'), recordOf(bytes('new'), 1));
     expect(disk.keysRead).toBe(opened + 2);
   });
 
-  test('a call past its deadline is refused and never applied', async () => {
+  test('refuses a call that is past its deadline, and never applies it', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     const open = closeGate(disk);
@@ -159,10 +166,10 @@ describe('the group commit', () => {
     await node.time.advance(50);
     open();
     await node.time.runReady();
-    expect(said([late, inTime])).toEqual(['refused TIMED_OUT', 'applied']);
+    expect(summarizeAll([late, inTime])).toEqual(['refused TIMED_OUT', 'applied']);
   });
 
-  test('calls beyond the bounds of the queue are refused with OVERLOADED, and earlier ones go on', async () => {
+  test('refuses calls beyond the bounds of the queue with OVERLOADED, and applies the earlier ones', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk, {
       queueBounds: { ...DEFAULT_QUEUE_BOUNDS, queueCalls: 2 },
@@ -171,10 +178,10 @@ describe('the group commit', () => {
     send(node, calls);
     expect(calls.flatMap((call) => call.answers)).toEqual([]);
     await node.time.runReady();
-    expect(said(calls)).toEqual(['kept 2', 'applied', 'refused OVERLOADED']);
+    expect(summarizeAll(calls)).toEqual(['kept 2', 'applied', 'refused OVERLOADED']);
   });
 
-  test('keeps the number of its batches on disk', async () => {
+  test('keeps its commit counter across a restart', async () => {
     const disk = createFaultyDisk();
     const first = await openTestReplica(disk);
     for (let at = 1; at <= 3; at++) await applyOne(first, KEY, recordOf(KEY, at));
@@ -210,7 +217,11 @@ describe('a stored record that fails its checksum', () => {
     ];
     send(node, calls);
     await node.time.runReady();
-    expect(said(calls)).toEqual(['refused RECORD_CORRUPT', 'applied', 'refused RECORD_CORRUPT']);
+    expect(summarizeAll(calls)).toEqual([
+      'refused RECORD_CORRUPT',
+      'applied',
+      'refused RECORD_CORRUPT',
+    ]);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'refused', code: 'RECORD_CORRUPT' });
     expect((await node.replica.status()).corruptKeys).toBe(1);
   });
@@ -223,15 +234,15 @@ describe('a stored record that fails its checksum', () => {
       damaged.writeUInt8(damaged.readUInt8(30) ^ 1, 30);
       await disk.store.batch().put(recordKey(KEY), damaged).commit({ sync: true });
     };
-    const lookAt = [() => readOne(node, KEY), () => node.replica.scan(scanOf(), Infinity)];
-    for (const look of lookAt) {
+    const readers = [() => readOne(node, KEY), () => node.replica.scan(scanOf(), Infinity)];
+    for (const read of readers) {
       await disk.store.batch().del(recordKey(KEY)).commit({ sync: true });
       const key = bytes('another');
       await applyOne(node, key, recordOf(key, 1));
       await applyOne(node, KEY, recordOf(KEY, 1));
       await damage();
-      await look();
-      expect(say(await applyOne(node, KEY, recordOf(KEY, 1)))).toBe('refused RECORD_CORRUPT');
+      await read();
+      expect(summarize(await applyOne(node, KEY, recordOf(KEY, 1)))).toBe('refused RECORD_CORRUPT');
     }
   });
 
@@ -241,16 +252,16 @@ describe('a stored record that fails its checksum', () => {
     for (const key of ['a', 'b', 'c']) await applyOne(first, bytes(key), recordOf(bytes(key), 1));
     await closeReplica(first);
     // Until the index is filled, writes read the disk.
-    const openWalk = closeGate(disk, 'indexLoadGate');
+    const resumeIndexLoad = closeGate(disk, 'indexLoadGate');
     const node = await openTestReplica(disk);
     disk.damagedKey = recordKey(bytes('b'));
     const calls = ['a', 'b', 'c'].map((key) => applyCall(bytes(key), recordOf(bytes(key), 2)));
     send(node, calls);
     await node.time.runReady();
-    expect(said(calls)).toEqual(['applied', 'refused STORE_FAILED', 'applied']);
+    expect(summarizeAll(calls)).toEqual(['applied', 'refused STORE_FAILED', 'applied']);
     expect(await readOne(node, bytes('b'))).toMatchObject({ code: 'STORE_FAILED' });
     expect(await readOne(node, bytes('c'))).toMatchObject({ kind: 'found' });
-    openWalk();
+    resumeIndexLoad();
   });
 });
 
@@ -266,16 +277,16 @@ describe('a commit that fails', () => {
       const group = [applyCall(KEY, recordOf(KEY, 2)), applyCall(KEY, recordOf(KEY, 0))];
       send(node, group);
       await node.time.runReady();
-      expect(said(group)).toEqual(['failed STORE_FAILED', 'failed STORE_FAILED']);
+      expect(summarizeAll(group)).toEqual(['failed STORE_FAILED', 'failed STORE_FAILED']);
 
       // The store is closed, and has not been reopened yet.
-      expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
+      expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
       expect(await readOne(node, KEY)).toMatchObject({ kind: 'refused', code: 'STORE_FAILED' });
 
       await node.time.advance(2_000);
       const onDisk = fault === 'written' ? 2 : 1;
-      expect(say(await applyOne(node, KEY, recordOf(KEY, 0)))).toBe(`kept ${onDisk}`);
-      expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
+      expect(summarize(await applyOne(node, KEY, recordOf(KEY, 0)))).toBe(`kept ${onDisk}`);
+      expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
       // The counter continues from the one on disk: one batch before, perhaps the failed one, and
       // one since.
       expect((await node.replica.status()).commitCounter).toBe(fault === 'written' ? 3 : 2);
@@ -286,9 +297,9 @@ describe('a commit that fails', () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     disk.failNextPut = true;
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 1)))).toBe('refused STORE_FAILED');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 1)))).toBe('refused STORE_FAILED');
     expect(disk.discarded).toBe(1);
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 1)))).toBe('applied');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 1)))).toBe('applied');
   });
 
   test('refuses the calls that waited behind it, and never applies them', async () => {
@@ -303,32 +314,32 @@ describe('a commit that fails', () => {
     send(node, [waiting]);
     open();
     await node.time.runReady();
-    expect(said([first, waiting])).toEqual(['failed STORE_FAILED', 'refused STORE_FAILED']);
+    expect(summarizeAll([first, waiting])).toEqual(['failed STORE_FAILED', 'refused STORE_FAILED']);
     expect(await readOne(node, bytes('b'))).toEqual({ kind: 'absent' });
   });
 
   test('on a full disk leaves reads possible until there is room, and is logged once', async () => {
     const disk = createFaultyDisk();
-    const told: string[] = [];
-    const tell = (_fields: object, message: string) => told.push(message);
-    const log = { ...silentLog, info: tell, warn: tell, error: tell };
+    const logLines: string[] = [];
+    const logLine = (_fields: object, message: string) => logLines.push(message);
+    const log = { ...silentLog, info: logLine, warn: logLine, error: logLine };
     const node = await openTestReplica(disk, { log });
     await applyOne(node, KEY, recordOf(KEY, 1));
     disk.failNextCommit = 'lost';
     disk.hasSpace = false;
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 2)))).toBe('failed STORE_FAILED');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 2)))).toBe('failed STORE_FAILED');
     await node.time.advance(10_000);
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
     expect(node.replica.problem).toMatch(/Input\/output error; writes are refused/);
     disk.hasSpace = true;
     await node.time.advance(1_000);
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
     expect(node.replica.problem).toBeUndefined();
-    expect(told).toHaveLength(3);
+    expect(logLines).toHaveLength(3);
   });
 
-  test('is not recovered from while the store lacks synced data: until then nothing is answered', async () => {
+  test('keeps the replica from serving while the reopened store lacks synced data', async () => {
     const disk = createFaultyDisk();
     let isGone = false;
     const opener: StoreOpener = {
@@ -345,12 +356,12 @@ describe('a commit that fails', () => {
     isGone = true;
     await applyOne(node, KEY, recordOf(KEY, 2));
     await node.time.advance(5_000);
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'refused', code: 'STORE_FAILED' });
     isGone = false;
     await node.time.advance(1_000);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
-    expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
+    expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
   });
 
   test('does not keep the replica from stopping, and the stop does not count as clean', async () => {
@@ -396,23 +407,23 @@ test('after any calls, failed commits and restarts, the newest accepted record i
       disk.failNextCommit = undefined;
       await node.time.advance(5_000);
       for (const key of keys) {
-        const mine = calls.filter((call) => call.key === key);
-        expect(mine.every((call) => call.answers.length === 1)).toBe(true);
+        const callsOfKey = calls.filter((call) => call.key === key);
+        expect(callsOfKey.every((call) => call.answers.length === 1)).toBe(true);
         const read = await readOne(node, key);
-        const held = read?.kind === 'found' ? read.record : undefined;
+        const onDisk = read?.kind === 'found' ? read.record : undefined;
         // The record on disk comes from a call that was not refused. No caller was told that a
         // newer one is on disk.
-        for (const call of mine) {
+        for (const call of callsOfKey) {
           const answer = call.answers[0] as ApplyResponse;
           if (answer.kind === 'applied') {
-            expect(held !== undefined && compareRecords(held, call.record) >= 0).toBe(true);
+            expect(onDisk !== undefined && compareRecords(onDisk, call.record) >= 0).toBe(true);
           } else if (answer.kind === 'kept') {
             expect(compareRecords(answer.header, call.record)).toBeGreaterThanOrEqual(0);
-            expect(held !== undefined && compareRecords(held, answer.header) >= 0).toBe(true);
+            expect(onDisk !== undefined && compareRecords(onDisk, answer.header) >= 0).toBe(true);
           }
         }
-        if (held !== undefined) {
-          const source = mine.find((call) => compareRecords(call.record, held) === 0);
+        if (onDisk !== undefined) {
+          const source = callsOfKey.find((call) => compareRecords(call.record, onDisk) === 0);
           expect(source?.answers[0]?.kind).not.toBe('refused');
         }
       }

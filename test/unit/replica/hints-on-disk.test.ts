@@ -1,3 +1,6 @@
+// Tests when `Hints` loads and saves its hints, and how it handles disk failures. Hints are saved
+// 10 ms after a change, in batches of at most 256. A failed load or save is retried after a second.
+
 import { describe, expect, test } from 'vitest';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
@@ -10,8 +13,14 @@ import { bytes } from './fixtures.js';
 /** A hint for a key of one byte takes this much memory. */
 const HINT_BYTES = 65;
 
-/** Hints over a disk that has one for n2 and the key `0`. Its first reads may fail. */
-async function opened(readFailures = 0, bounds: HintBounds = { keysPerTarget: 999, bytes: 1e6 }) {
+/**
+ * Opens hints on a disk that already has a hint for the target n2 and the key `0`. The first
+ * `readFailures` attempts to load it fail.
+ */
+async function openHints(
+  readFailures = 0,
+  bounds: HintBounds = { keysPerTarget: 999, bytes: 1e6 },
+) {
   const time = createVirtualTime();
   const store = await createMemoryStoreOpener().open();
   await store
@@ -41,6 +50,7 @@ async function opened(readFailures = 0, bounds: HintBounds = { keysPerTarget: 99
   hints.start();
   await time.runReady();
 
+  /** Adds hints for `count` keys, which are named by the numbers from `first` on. */
   function mark(count: number, target = 'n3', first = 0): void {
     for (let i = first; i < first + count; i++) hints.mark(target, bytes(`${i}`));
   }
@@ -55,11 +65,11 @@ async function opened(readFailures = 0, bounds: HintBounds = { keysPerTarget: 99
   return { time, hints, disk, batches, logged, mark, countOnDisk };
 }
 
-const change = () => Promise.resolve();
+const ignoreBatch = () => Promise.resolve();
 
 describe('hints that cannot be read', () => {
   test('are tried again after a second, and none is delivered or dropped before', async () => {
-    const { time, hints, logged, mark } = await opened(1);
+    const { time, hints, logged, mark } = await openHints(1);
     mark(1, 'n2', 1);
     hints.dropAllForNode('n2');
     expect([hints.take('n2'), hints.hinted]).toEqual([undefined, 1]);
@@ -68,14 +78,14 @@ describe('hints that cannot be read', () => {
   });
 
   test('are given up after ten tries, so that new ones are delivered', async () => {
-    const { time, hints, logged, mark } = await opened(Infinity);
+    const { time, hints, logged, mark } = await openHints(Infinity);
     mark(1);
     await time.advance(20_000);
     expect([hints.take('n3'), logged.length]).toEqual(['0', 10]);
   });
 
   test('are not tried again once the replica stops', async () => {
-    const { time, hints } = await opened(Infinity);
+    const { time, hints } = await openHints(Infinity);
     await hints.stop();
     expect(time.waiting).toBe(0);
   });
@@ -84,7 +94,12 @@ describe('hints that cannot be read', () => {
     const time = createVirtualTime();
     const store = await createMemoryStoreOpener().open();
     await store.close();
-    const hints = new Hints({ store, addToNextBatch: change, timers: time.timers, log: silentLog });
+    const hints = new Hints({
+      store,
+      addToNextBatch: ignoreBatch,
+      timers: time.timers,
+      log: silentLog,
+    });
     hints.start();
     await hints.stop();
     await time.runReady();
@@ -93,8 +108,8 @@ describe('hints that cannot be read', () => {
 });
 
 describe('hints are saved', () => {
-  test('together after a moment, and not again unless they change', async () => {
-    const { time, batches, mark } = await opened();
+  test('together after a short delay, and not again unless they change', async () => {
+    const { time, batches, mark } = await openHints();
     mark(1, 'n2');
     mark(1);
     await time.advance(5);
@@ -105,8 +120,8 @@ describe('hints are saved', () => {
     expect(batches).toEqual(['10 ms: 2', '110 ms: 1']);
   });
 
-  test('at once if they fill a batch, also with those of several targets', async () => {
-    const { time, disk, batches, mark } = await opened();
+  test('at once if they fill a batch, even if they are for several targets', async () => {
+    const { time, disk, batches, mark } = await openHints();
     disk.syncMs = 3;
     mark(256);
     mark(200, 'n4');
@@ -116,7 +131,7 @@ describe('hints are saved', () => {
   });
 
   test('once a second while the disk fails, and as before afterwards', async () => {
-    const { time, disk, batches, mark } = await opened();
+    const { time, disk, batches, mark } = await openHints();
     disk.fails = true;
     mark(1);
     await time.advance(500);
@@ -127,8 +142,8 @@ describe('hints are saved', () => {
     expect(batches).toEqual(['10 ms: 1', '1010 ms: 256', '2010 ms: 256', '2020 ms: 1']);
   });
 
-  test('later if they could not be saved durably', async () => {
-    const { time, hints, disk, countOnDisk } = await opened();
+  test('by a later batch if markDurably has failed', async () => {
+    const { time, hints, disk, countOnDisk } = await openHints();
     disk.fails = true;
     await hints.markDurably('n3', [bytes('a')]).catch(() => {});
     disk.fails = false;
@@ -136,8 +151,8 @@ describe('hints are saved', () => {
     expect(await countOnDisk()).toBe(2);
   });
 
-  test('before the replica stops, after the batch under way, and none later', async () => {
-    const { time, hints, disk, batches, mark } = await opened();
+  test('before the replica stops, once the batch in flight has ended, and not afterwards', async () => {
+    const { time, hints, disk, batches, mark } = await openHints();
     disk.syncMs = 3;
     mark(257);
     const stopped = hints.stop();
@@ -148,26 +163,29 @@ describe('hints are saved', () => {
   });
 
   test.each([
-    ['nothing to save', 0, false, []],
-    ['a hint that waits', 1, false, ['0 ms: 1']],
-    ['a disk that fails', 256, true, ['0 ms: 256', '3 ms: 256']],
-  ])('by no timer after a stop with %s', async (_, count, fails, expected) => {
-    const { time, hints, disk, batches, mark } = await opened();
-    Object.assign(disk, { fails, syncMs: 3 });
-    mark(count);
-    void hints.stop();
-    await time.advance(2_000);
-    expect(batches).toEqual(expected);
-  });
+    { state: 'nothing to save', count: 0, fails: false, expected: [] },
+    { state: 'one unsaved hint', count: 1, fails: false, expected: ['0 ms: 1'] },
+    { state: 'a failing disk', count: 256, fails: true, expected: ['0 ms: 256', '3 ms: 256'] },
+  ])(
+    'only by the stop itself, and not by a later timer, if it finds $state',
+    async ({ count, fails, expected }) => {
+      const { time, hints, disk, batches, mark } = await openHints();
+      Object.assign(disk, { fails, syncMs: 3 });
+      mark(count);
+      void hints.stop();
+      await time.advance(2_000);
+      expect(batches).toEqual(expected);
+    },
+  );
 });
 
-describe('the room of a hint', () => {
+describe('the memory for hints', () => {
   const bounds = { keysPerTarget: 999, bytes: 2 * HINT_BYTES };
 
   test.each(['confirm', 'drop', 'dropAllForNode'] as const)(
     'is free again after %s',
     async (end) => {
-      const { hints, mark } = await opened(0, bounds);
+      const { hints, mark } = await openHints(0, bounds);
       mark(1, 'n2');
       mark(2);
       expect([hints.pendingCount('n3'), hints.isHinted('n4', bytes('0'))]).toEqual([1, false]);
@@ -181,8 +199,8 @@ describe('the room of a hint', () => {
     },
   );
 
-  test('that is lacking is logged again only after the target has caught up', async () => {
-    const { hints, logged, mark } = await opened(0, bounds);
+  test('is reported as full a second time only after the target has caught up', async () => {
+    const { hints, logged, mark } = await openHints(0, bounds);
     const lines = [];
     for (const delivered of [0, 1, 2]) {
       for (let i = 0; i < delivered; i++) hints.confirm('n2', hints.take('n2') as string);
@@ -193,8 +211,8 @@ describe('the room of a hint', () => {
   });
 });
 
-test('a hint that is missed again while it is being sent stays, without a write', async () => {
-  const { time, hints, batches, mark } = await opened();
+test('a hint stays, without a disk write, if its key is missed again while it is being sent', async () => {
+  const { time, hints, batches, mark } = await openHints();
   hints.requeue('n2', 'never taken');
   hints.drop('n2', 'never taken');
   hints.take('n2');

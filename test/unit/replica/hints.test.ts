@@ -10,7 +10,9 @@ import { ALL_HINTS, hintKey, parseHintKey, PRESENT } from '../../../src/replica/
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
 import { bytes } from './fixtures.js';
 
+/** Long enough for changed hints to be saved. */
 const SAVED_MS = 20;
+/** Long enough for a failed save to be retried. */
 const RETRIED_MS = 2_000;
 
 interface Holder {
@@ -23,11 +25,8 @@ interface Holder {
   readonly warned: readonly string[];
 }
 
-/**
- * Hints over a store in memory. Opening them again over the same store is a restart of the
- * replica.
- */
-async function holderOver(store: Store, bounds?: HintBounds): Promise<Holder> {
+/** Opens the hints in a store. Opening the same store again simulates a restart. */
+async function openHolder(store: Store, bounds?: HintBounds): Promise<Holder> {
   const time = createVirtualTime();
   const warned: string[] = [];
   const holder = { time, store, fails: false, batches: 0, warned };
@@ -42,7 +41,7 @@ async function holderOver(store: Store, bounds?: HintBounds): Promise<Holder> {
     store,
     addToNextBatch,
     timers: time.timers,
-    log: { ...silentLog, warn: (_: object, said: string) => void warned.push(said) },
+    log: { ...silentLog, warn: (_: object, message: string) => void warned.push(message) },
     ...(bounds === undefined ? {} : { bounds }),
   });
   hints.start();
@@ -50,8 +49,8 @@ async function holderOver(store: Store, bounds?: HintBounds): Promise<Holder> {
   return Object.assign(holder, { hints });
 }
 
-/** What is on disk, as `n2 key`. */
-async function saved(store: Store): Promise<string[]> {
+/** Lists the hints on disk as `<target> <key>`. */
+async function listSaved(store: Store): Promise<string[]> {
   const cursor = store.cursor(ALL_HINTS);
   const entries = await cursor.next(10_000);
   await cursor.close();
@@ -62,21 +61,21 @@ async function saved(store: Store): Promise<string[]> {
 }
 
 function takeAll(hints: Hints, nodeId: string): string[] {
-  const marks: string[] = [];
+  const keys: string[] = [];
   for (let mark = hints.take(nodeId); mark !== undefined; mark = hints.take(nodeId)) {
-    marks.push(mark);
+    keys.push(mark);
   }
-  return marks;
+  return keys;
 }
 
 describe('hints', () => {
   test('exist once for each target and key, however often the key is missed', async () => {
-    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
+    const { hints, time, store } = await openHolder(await createMemoryStoreOpener().open());
     for (let i = 0; i < 50; i++) hints.mark('n2', bytes('a'));
     hints.mark('n3', bytes('a'));
     hints.mark('n2', bytes('b'));
     await time.advance(SAVED_MS);
-    expect(await saved(store)).toEqual(['n2 a', 'n2 b', 'n3 a']);
+    expect(await listSaved(store)).toEqual(['n2 a', 'n2 b', 'n3 a']);
     expect(hints.status().hinted).toEqual([
       { nodeId: 'n2', keys: 2 },
       { nodeId: 'n3', keys: 1 },
@@ -85,63 +84,64 @@ describe('hints', () => {
 
   test('survive a crash of the hint holder once they are on disk, even while they are being delivered', async () => {
     const store = await createMemoryStoreOpener().open();
-    const first = await holderOver(store);
+    const first = await openHolder(store);
     first.hints.mark('n2', bytes('sent'));
     first.hints.mark('n2', bytes('waits'));
     await first.time.advance(SAVED_MS);
     expect(first.hints.take('n2')).toBe('sent');
-    const second = await holderOver(store);
+    const second = await openHolder(store);
     expect(takeAll(second.hints, 'n2').sort()).toEqual(['sent', 'waits']);
   });
 
   test('are deleted from disk once they are delivered', async () => {
-    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
+    const { hints, time, store } = await openHolder(await createMemoryStoreOpener().open());
     for (let i = 0; i < 1_000; i++) hints.mark('n2', bytes(`key ${i}`));
     await time.advance(SAVED_MS);
     for (const mark of takeAll(hints, 'n2')) hints.confirm('n2', mark);
     await time.advance(SAVED_MS);
     expect(hints.status()).toEqual({ hinted: [], delivered: 1_000, dropped: 0 });
-    expect(await saved(store)).toEqual([]);
+    expect(await listSaved(store)).toEqual([]);
   });
 
-  test('stay if the key is missed again during its delivery, and go with the next one', async () => {
-    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
+  test('stay if the key is missed again during its delivery, and are removed after the next delivery', async () => {
+    const { hints, time, store } = await openHolder(await createMemoryStoreOpener().open());
     hints.mark('n2', bytes('a'));
     await time.advance(SAVED_MS);
     hints.take('n2');
     hints.mark('n2', bytes('a'));
     hints.confirm('n2', 'a');
     await time.advance(SAVED_MS);
-    expect(await saved(store)).toEqual(['n2 a']);
+    expect(await listSaved(store)).toEqual(['n2 a']);
     expect(hints.take('n2')).toBe('a');
     hints.confirm('n2', 'a');
     await time.advance(SAVED_MS);
-    expect(await saved(store)).toEqual([]);
+    expect(await listSaved(store)).toEqual([]);
     expect(hints.status().delivered).toBe(1);
   });
 
   test('are written in batches of bounded size', async () => {
-    const holder = await holderOver(await createMemoryStoreOpener().open());
+    const holder = await openHolder(await createMemoryStoreOpener().open());
     for (let i = 0; i < 1_000; i++) holder.hints.mark('n2', bytes(`key ${i}`));
     await holder.time.advance(SAVED_MS);
+    // A batch takes 256 hints.
     expect(holder.batches).toBe(4);
   });
 
   test('wait in memory while the disk fails, and are written later', async () => {
-    const holder = await holderOver(await createMemoryStoreOpener().open());
+    const holder = await openHolder(await createMemoryStoreOpener().open());
     holder.fails = true;
     holder.hints.mark('n2', bytes('a'));
     await holder.time.advance(RETRIED_MS);
     holder.hints.mark('n2', bytes('b'));
     holder.fails = false;
     await holder.time.advance(RETRIED_MS);
-    expect(await saved(holder.store)).toEqual(['n2 a', 'n2 b']);
+    expect(await listSaved(holder.store)).toEqual(['n2 a', 'n2 b']);
   });
 
   test('are synced before `markDurably` resolves', async () => {
-    const holder = await holderOver(await createMemoryStoreOpener().open());
+    const holder = await openHolder(await createMemoryStoreOpener().open());
     await holder.hints.markDurably('n2', [bytes('a'), bytes('b')]);
-    expect(await saved(holder.store)).toEqual(['n2 a', 'n2 b']);
+    expect(await listSaved(holder.store)).toEqual(['n2 a', 'n2 b']);
     holder.fails = true;
     await expect(holder.hints.markDurably('n2', [bytes('c')])).rejects.toBeInstanceOf(KvError);
     expect(holder.hints.isHinted('n2', bytes('c'))).toBe(true);
@@ -149,61 +149,63 @@ describe('hints', () => {
 
   test('beyond the bounds are dropped and counted, on disk too', async () => {
     const store = await createMemoryStoreOpener().open();
-    const wide = await holderOver(store);
+    const wide = await openHolder(store);
     for (let i = 0; i < 5; i++) wide.hints.mark('n2', bytes(`${i}`));
     await wide.time.advance(SAVED_MS);
 
-    const narrow = await holderOver(store, { keysPerTarget: 3, bytes: 4 * 65 + 2 });
+    // A hint takes 64 bytes plus its key. So four hints with short keys fit, but not 'long'.
+    const narrow = await openHolder(store, { keysPerTarget: 3, bytes: 4 * 65 + 2 });
     narrow.hints.mark('n3', bytes('long'));
     narrow.hints.mark('n3', bytes('x'));
     await narrow.time.advance(SAVED_MS);
-    expect(await saved(store)).toEqual(['n2 0', 'n2 1', 'n2 2', 'n3 x']);
+    expect(await listSaved(store)).toEqual(['n2 0', 'n2 1', 'n2 2', 'n3 x']);
     expect(narrow.hints.status().dropped).toBe(3);
     // Logged once for each target.
-    expect(narrow.warned.map((said) => said.slice(0, 9))).toEqual(['n2 has mi', 'n3 has mi']);
-    // A key that was noted already takes no more room.
+    expect(narrow.warned.map((message) => message.slice(0, 9))).toEqual(['n2 has mi', 'n3 has mi']);
+    // A key that already has a hint takes no more memory.
     narrow.hints.mark('n2', bytes('0'));
     expect(narrow.hints.status().dropped).toBe(3);
   });
 
   test('for a node that is no longer a member are dropped and counted', async () => {
-    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
+    const { hints, time, store } = await openHolder(await createMemoryStoreOpener().open());
     hints.mark('gone', bytes('a'));
     hints.mark('n2', bytes('b'));
     await time.advance(SAVED_MS);
     hints.dropAllForNode('gone');
     await time.advance(SAVED_MS);
-    expect(await saved(store)).toEqual(['n2 b']);
+    expect(await listSaved(store)).toEqual(['n2 b']);
     expect(hints.status()).toMatchObject({ hinted: [{ nodeId: 'n2', keys: 1 }], dropped: 1 });
   });
 
   test('on disk that are invalid are ignored', async () => {
     const store = await createMemoryStoreOpener().open();
     const batch = store.batch();
+    // The byte 4 begins a hint's key. The length of its target is missing, zero, or too large.
     batch.put(Uint8Array.of(4), PRESENT);
     batch.put(Uint8Array.of(4, 0, 65), PRESENT);
     batch.put(Uint8Array.of(4, 9, 65), PRESENT);
     batch.put(hintKey(bytes('n2'), bytes('a')), PRESENT);
     await batch.commit({ sync: true });
-    const { hints } = await holderOver(store);
+    const { hints } = await openHolder(store);
     expect(hints.targets()).toEqual(['n2']);
   });
 
   test('are written when the replica stops', async () => {
-    const { hints, store } = await holderOver(await createMemoryStoreOpener().open());
+    const { hints, store } = await openHolder(await createMemoryStoreOpener().open());
     hints.mark('n2', bytes('a'));
     await hints.stop();
-    expect(await saved(store)).toEqual(['n2 a']);
+    expect(await listSaved(store)).toEqual(['n2 a']);
   });
 
   test('work for keys with any bytes', async () => {
     await fc.assert(
       fc.asyncProperty(fc.uint8Array({ minLength: 1, maxLength: 64 }), async (key) => {
         const store = await createMemoryStoreOpener().open();
-        const first = await holderOver(store);
+        const first = await openHolder(store);
         first.hints.mark('n2', key);
         await first.time.advance(SAVED_MS);
-        const { hints } = await holderOver(store);
+        const { hints } = await openHolder(store);
         expect(hints.take('n2')).toBe(toLatin1(key));
         expect(hints.isHinted('n2', key)).toBe(true);
       }),
@@ -211,30 +213,31 @@ describe('hints', () => {
     );
   });
 
-  test('are the same in memory and on disk, and none is lost that is still needed, whatever happens', async () => {
+  test('match a model in memory and on disk, after any sequence of writes, deliveries and disk failures', async () => {
     const step = fc.record({
       what: fc.constantFrom(
         'mark',
         'durably',
         'take',
         'confirm',
-        'give back',
+        'requeue',
         'wait',
-        'sick',
-        'well',
+        'break disk',
+        'fix disk',
       ),
       target: fc.constantFrom('n2', 'n3'),
       key: fc.constantFrom('a', 'b', 'c', 'd'),
     });
     await fc.assert(
       fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
-        const holder = await holderOver(await createMemoryStoreOpener().open());
+        const holder = await openHolder(await createMemoryStoreOpener().open());
         const { hints, time, store } = holder;
         /**
          * The hints that must exist: the key was missed, and has not been delivered by a copy
          * that was taken later.
          */
         const hinted = new Set<string>();
+        /** For each hint in flight, whether its key has been missed again since it was taken. */
         const sending = new Map<string, boolean>();
         for (const { what, target, key } of steps) {
           const name = `${target} ${key}`;
@@ -250,19 +253,19 @@ describe('hints', () => {
             hints.confirm(target, key);
             if (sending.get(name) === false) hinted.delete(name);
             sending.delete(name);
-          } else if (what === 'give back' && sending.has(name)) {
+          } else if (what === 'requeue' && sending.has(name)) {
             hints.requeue(target, key);
             sending.delete(name);
           } else if (what === 'wait') {
             await time.advance(5);
-          } else if (what === 'sick' || what === 'well') {
-            holder.fails = what === 'sick';
+          } else if (what === 'break disk' || what === 'fix disk') {
+            holder.fails = what === 'break disk';
           }
           expect(hints.hinted).toBe(hinted.size);
         }
         holder.fails = false;
         await time.advance(RETRIED_MS);
-        expect(await saved(store)).toEqual([...hinted].sort());
+        expect(await listSaved(store)).toEqual([...hinted].sort());
       }),
       { seed: 3, numRuns: 300 },
     );

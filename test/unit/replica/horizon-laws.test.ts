@@ -1,19 +1,24 @@
+// Runs the randomized model of tombstone garbage collection (horizon-model.ts). The planted defects
+// show that the model can find a violation.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { letDefectPassAssertions } from '../../support/assertions.js';
-import { HorizonWorld, type Wrong } from './horizon-model.js';
+import { HorizonModel, type Defects } from './horizon-model.js';
 
 const STEPS = 300;
+/** How many seeds may be tried to expose a planted defect. */
+const MAX_SEEDS = 60;
 
-async function complaintsOf(
+async function findViolations(
   seed: number,
   replicas: number,
-  wrong: Wrong = {},
+  defects: Defects = {},
 ): Promise<readonly string[]> {
-  const world = new HorizonWorld(seed, replicas, wrong);
-  await world.run(STEPS);
-  if (world.complaints.length === 0) await world.heal();
-  return world.complaints;
+  const model = new HorizonModel(seed, replicas, defects);
+  await model.run(STEPS);
+  if (model.violations.length === 0) await model.heal();
+  return model.violations;
 }
 
 test.each([3, 5])(
@@ -21,19 +26,29 @@ test.each([3, 5])(
   async (replicas) => {
     await fc.assert(
       fc.asyncProperty(fc.nat(), async (seed) => {
-        expect(await complaintsOf(seed, replicas)).toEqual([]);
+        expect(await findViolations(seed, replicas)).toEqual([]);
       }),
       { seed: 9, numRuns: 60 },
     );
   },
 );
 
-describe('the same check finds a defect', () => {
-  /** `from`: a seed shortly before the first one that shows the defect. */
-  const defects: readonly (readonly [string, Wrong, replicas: number, from: number])[] = [
+describe('with the planted defect that', () => {
+  /** `firstSeed`: a seed shortly before the first one that shows the defect. */
+  const plantedDefects: readonly (readonly [
+    string,
+    Defects,
+    replicas: number,
+    firstSeed: number,
+  ])[] = [
     ['tombstones are dropped when a horizon is promised', { dropsPromised: true }, 3, 126],
     ['a horizon is committed without a comparison', { skipsComparison: true }, 3, 34],
-    ['copies that arrive during the comparison are ignored', { ignoresMarks: true }, 5, 8_075],
+    [
+      'copies that arrive during the comparison are ignored',
+      { ignoresChangeCounts: true },
+      5,
+      8_075,
+    ],
     ['a horizon is committed though not all replicas have sealed it', { sealsAlone: true }, 5, 36],
     ['horizons are lost in a crash', { forgetsHorizons: true }, 3, 160],
     [
@@ -44,10 +59,17 @@ describe('the same check finds a defect', () => {
     ],
     ['writes below the promised horizon are accepted', { takesLateWrites: true }, 3, 5],
   ];
-  test.each(defects)('%s', async (_, wrong, replicas, from) => {
-    letDefectPassAssertions();
-    let seed = from;
-    while (seed < from + 60 && (await complaintsOf(seed, replicas, wrong)).length === 0) seed++;
-    expect(seed).toBeLessThan(from + 60);
-  });
+  test.each(plantedDefects)(
+    '%s, the model finds a violation',
+    async (_, defects, replicas, firstSeed) => {
+      letDefectPassAssertions();
+      let seed = firstSeed;
+      while (
+        seed < firstSeed + MAX_SEEDS &&
+        (await findViolations(seed, replicas, defects)).length === 0
+      )
+        seed++;
+      expect(seed).toBeLessThan(firstSeed + MAX_SEEDS);
+    },
+  );
 });

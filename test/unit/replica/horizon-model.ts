@@ -1,3 +1,10 @@
+// A randomized model of tombstone garbage collection for one key. Anything may happen in any order:
+// writes arrive late or twice, copies arrive much later, reads repair, two leaders advance the
+// horizon at once, replicas crash between any two steps, and messages are lost.
+//
+// The replicas decide with the real `applyRecord`, `Horizons` and `ReadTally`. The network, the
+// disk and the comparison of trees are simulated. horizon-laws.test.ts runs the model.
+
 import {
   compareHorizons,
   isAtOrBelow,
@@ -33,20 +40,14 @@ import { Horizons, type HorizonsOptions } from '../../../src/replica/tombstones/
 import { seededRandom } from '../../support/seeded-random.js';
 import { applyCall } from './fixtures.js';
 
-/**
- * One key, its replicas, and everything that may happen to it, in any order: writes that arrive
- * late or twice, copies that arrive much later, reads that repair, two leaders that vote on
- * tombstone GC horizons, crashes between any two steps, and lost messages. The replicas decide
- * with the real `applyRecord`, `Horizons` and `ReadTally`. Network, disk and the comparison of
- * trees are simulated.
- */
-export interface Wrong {
+/** The defects that can be planted in the model, to show that its checks find them. */
+export interface Defects {
   /** Tombstones are dropped when a horizon is promised, not when it is committed. */
   readonly dropsPromised?: boolean;
   /** A horizon is committed without a comparison. */
   readonly skipsComparison?: boolean;
   /** Copies that arrived since the comparison are ignored. */
-  readonly ignoresMarks?: boolean;
+  readonly ignoresChangeCounts?: boolean;
   /** A horizon is committed though not all replicas have sealed it. */
   readonly sealsAlone?: boolean;
   /** Horizons are kept in memory only. */
@@ -63,11 +64,11 @@ const KEY = Buffer.from('k');
 const KEY_HASH = hashKey(KEY, false);
 const PARTITION = partitionOf(KEY_HASH);
 /** With more writes, a deleted value that comes back is soon hidden by a newer one. */
-const MOST_WRITES = 4;
+const MAX_WRITES = 4;
 const LOST: ReplicaFailure = { kind: 'failed', code: 'UNAVAILABLE', message: 'lost' };
 
 /** A message or a task in progress. It happens when it is chosen, or is lost. */
-interface UnderWay {
+interface PendingEvent {
   readonly happen: () => void;
   readonly lose: () => void;
 }
@@ -81,7 +82,7 @@ class ModelReplica {
 
   constructor(
     readonly nodeId: string,
-    private readonly world: HorizonWorld,
+    private readonly model: HorizonModel,
   ) {
     this.horizons = this.#open();
   }
@@ -103,9 +104,9 @@ class ModelReplica {
   }
 
   apply(source: ApplySource, record: Uint8Array, horizon: Uint8Array): 'took' | 'refused' {
-    const { wrong } = this.world;
+    const { defects } = this.model;
     const call = applyCall(KEY, record, { source, horizon });
-    const held: GroupKeyState = {
+    const keyState: GroupKeyState = {
       key: KEY,
       keyHash: KEY_HASH,
       next: undefined,
@@ -113,24 +114,24 @@ class ModelReplica {
       failure: undefined,
       winner: undefined,
     };
-    const isFree = source === 'copy' ? wrong.takesAnyCopy : wrong.takesLateWrites;
+    const ignoresHorizons = source === 'copy' ? defects.takesAnyCopy : defects.takesLateWrites;
     const decided = applyRecord(
-      held,
+      keyState,
       call,
-      isFree === true ? new HorizonTable() : this.table,
+      ignoresHorizons === true ? new HorizonTable() : this.table,
       new PromisedBallots(false),
     );
     if (typeof decided === 'object') return 'refused';
-    if (isFree === true && decided === 'taken') this.table.onWriteAccepted(call);
-    buildApplyResponse(held, record);
-    this.stored = held.winner ?? held.stored;
+    if (ignoresHorizons === true && decided === 'taken') this.table.onWriteAccepted(call);
+    buildApplyResponse(keyState, record);
+    this.stored = keyState.winner ?? keyState.stored;
     return 'took';
   }
 
   /** Removes hidden records, as the background work does after a commit. */
   drop(): void {
     const { promised, committed } = this.table.of(PARTITION);
-    const horizon = this.world.wrong.dropsPromised === true ? promised : committed;
+    const horizon = this.model.defects.dropsPromised === true ? promised : committed;
     if (this.stored !== undefined && isHidden(this.stored, horizon)) this.stored = undefined;
   }
 
@@ -142,16 +143,16 @@ class ModelReplica {
   }
 
   #open(): Horizons {
-    const { incarnation, world } = this;
+    const { incarnation, model } = this;
     const stored = [...this.#entries.values()][0];
     this.table = new HorizonTable([], 1_000 * incarnation);
-    if (stored !== undefined && world.wrong.forgetsHorizons !== true) {
-      this.table.set(PARTITION, world.stateIn(stored));
+    if (stored !== undefined && model.defects.forgetsHorizons !== true) {
+      this.table.set(PARTITION, model.stateIn(stored));
     }
     const commit = {
       addToNextBatch: (fill: (batch: StoreBatch) => void) =>
         new Promise<void>((resolve) => {
-          world.later(() => {
+          model.later(() => {
             if (incarnation !== this.incarnation) return;
             const put = (key: Uint8Array, value: Uint8Array): void => {
               this.#entries.set(Buffer.from(key).toString('hex'), value);
@@ -175,52 +176,52 @@ class ModelReplica {
   }
 }
 
-export class HorizonWorld {
+export class HorizonModel {
   readonly replicas: readonly ModelReplica[];
   /** The violations that users could have noticed. */
-  readonly complaints: string[] = [];
-  /** What has happened, to show that a run was not empty. */
+  readonly violations: string[] = [];
+  /** Counts what has happened, to show that a run was not empty. */
   readonly done = { commits: 0, reads: 0, absentByHorizon: 0 };
   readonly #random;
   /**
-   * How often each thing happens. It differs from run to run, so that extreme mixtures occur,
+   * The weight of each kind of event. The weights differ between runs, so that extreme mixes occur
    * too.
    */
   readonly mix;
   readonly #majority: number;
-  #underWay: UnderWay[] = [];
+  #pending: PendingEvent[] = [];
   /** Messages that arrive much later than the others. */
-  #delayed: UnderWay[] = [];
+  #delayed: PendingEvent[] = [];
   #nowMs = 10;
   /** Every version at which the key was deleted. */
   readonly #deletes: Uint8Array[] = [];
   /** The newest version that a majority has acknowledged, or that was read from one. */
-  #floor: Uint8Array = NO_HORIZON;
+  #acknowledged: Uint8Array = NO_HORIZON;
   #votes = 0;
   #writes = 0;
 
   constructor(
     seed: number,
     replicas: number,
-    readonly wrong: Wrong = {},
+    readonly defects: Defects = {},
   ) {
     this.#random = seededRandom(seed);
-    const weight = (): number => this.#any([0.1, 0.5, 1.5]);
+    const weight = (): number => this.#pick([0.1, 0.5, 1.5]);
     this.mix = {
       late: weight(),
       write: weight(),
       read: weight(),
       copy: weight(),
-      crash: this.#any([0, 0.1, 0.3]),
-      slow: this.#any([0.02, 0.2, 0.5]),
+      crash: this.#pick([0, 0.1, 0.3]),
+      slow: this.#pick([0.02, 0.2, 0.5]),
     };
     this.#majority = Math.floor(replicas / 2) + 1;
     this.replicas = Array.from({ length: replicas }, (_, i) => new ModelReplica(`n${i + 1}`, this));
   }
 
-  /** Lets `steps` things happen. */
+  /** Runs this many random steps, or until a violation is found. */
   async run(steps: number): Promise<void> {
-    for (let i = 0; i < steps && this.complaints.length === 0; i++) {
+    for (let i = 0; i < steps && this.violations.length === 0; i++) {
       this.#nowMs += 1;
       this.#step();
       await runPromises();
@@ -247,24 +248,24 @@ export class HorizonWorld {
         first === undefined || other === undefined
           ? first === other
           : compareRecords(first, other) === 0;
-      if (!isSame) this.complaints.push(`n1 and n${i + 2} differ for ever`);
+      if (!isSame) this.violations.push(`n1 and n${i + 2} differ for ever`);
     }
-    if (first !== undefined && compareHorizons(versionIn(first), this.#floor) < 0) {
-      this.complaints.push('what is left is older than what was acknowledged');
+    if (first !== undefined && compareHorizons(versionIn(first), this.#acknowledged) < 0) {
+      this.violations.push('what is left is older than what was acknowledged');
     }
-    if (first === undefined && !this.#isDeleted(this.#floor)) {
-      this.complaints.push('what was acknowledged is gone');
+    if (first === undefined && !this.#isDeleted(this.#acknowledged)) {
+      this.violations.push('what was acknowledged is gone');
     }
   }
 
   later(happen: () => void, lose: () => void = () => {}): void {
-    this.#underWay.push({ happen, lose });
+    this.#pending.push({ happen, lose });
   }
 
   /** Sends a record to a replica. It may arrive very late. */
   #send(happen: () => void): void {
     const slow = this.#random.fraction() < this.mix.slow;
-    (slow ? this.#delayed : this.#underWay).push({ happen, lose: () => {} });
+    (slow ? this.#delayed : this.#pending).push({ happen, lose: () => {} });
   }
 
   /**
@@ -279,37 +280,39 @@ export class HorizonWorld {
     return { promised: at(0), sealed: at(16), committed: at(32) };
   }
 
+  /** Usually runs or loses a pending event. Otherwise starts a new event, chosen by `mix`. */
   #step(): void {
-    const { length } = this.#underWay;
-    if (length > 0 && this.#below(length < 10 ? 8 : 16) !== 0) {
-      const [task] = this.#underWay.splice(this.#below(length), 1) as [UnderWay];
-      if (this.#below(60) === 0) task.lose();
+    const { length } = this.#pending;
+    if (length > 0 && this.#randomBelow(length < 10 ? 8 : 16) !== 0) {
+      const [task] = this.#pending.splice(this.#randomBelow(length), 1) as [PendingEvent];
+      if (this.#randomBelow(60) === 0) task.lose();
       else task.happen();
       return;
     }
-    const replica = this.#any(this.replicas);
+    const replica = this.#pick(this.replicas);
     const { mix } = this;
     let choice =
       this.#random.fraction() * (mix.late + mix.write + mix.read + mix.copy + mix.crash + 2);
     if ((choice -= mix.late) < 0) {
-      this.#underWay.push(...this.#delayed.splice(this.#below(this.#delayed.length), 1));
+      this.#pending.push(...this.#delayed.splice(this.#randomBelow(this.#delayed.length), 1));
     } else if ((choice -= mix.write) < 0) {
-      if (this.#writes < MOST_WRITES) this.#write(this.#below(2) === 0);
+      if (this.#writes < MAX_WRITES) this.#write(this.#randomBelow(2) === 0);
     } else if ((choice -= mix.read) < 0) void this.#read();
-    else if ((choice -= mix.copy) < 0) this.#copy(replica, this.#any(this.replicas));
+    else if ((choice -= mix.copy) < 0) this.#copy(replica, this.#pick(this.replicas));
     else if ((choice -= mix.crash) < 0) replica.crash();
     else if (choice < 1) replica.drop();
-    else if (this.#votes === 0 || (this.#votes === 1 && this.#below(5) === 0)) this.#vote(replica);
+    else if (this.#votes === 0 || (this.#votes === 1 && this.#randomBelow(5) === 0))
+      this.#vote(replica);
   }
 
   /** Delivers all messages, late ones included. */
   async #drain(): Promise<void> {
     do {
-      this.#underWay.push(...this.#delayed.splice(0));
-      this.#underWay.shift()?.happen();
+      this.#pending.push(...this.#delayed.splice(0));
+      this.#pending.shift()?.happen();
       await runPromises();
-      if (this.#underWay.length === 0) await new Promise(setImmediate);
-    } while (this.#underWay.length + this.#delayed.length > 0);
+      if (this.#pending.length === 0) await new Promise(setImmediate);
+    } while (this.#pending.length + this.#delayed.length > 0);
   }
 
   /** Sends a write to all replicas. Each message may arrive twice, and very late. */
@@ -319,10 +322,10 @@ export class HorizonWorld {
     if (tombstone) this.#deletes.push(versionIn(record));
     const took = new Set<ModelReplica>();
     for (const replica of this.replicas) {
-      for (let i = this.#below(4) === 0 ? 2 : 1; i > 0; i--) {
+      for (let i = this.#randomBelow(4) === 0 ? 2 : 1; i > 0; i--) {
         this.#send(() => {
           if (replica.apply('write', record, NO_HORIZON) === 'took') took.add(replica);
-          if (took.size >= this.#majority) this.#raiseFloor(versionIn(record));
+          if (took.size >= this.#majority) this.#raiseAcknowledged(versionIn(record));
         });
       }
     }
@@ -335,14 +338,14 @@ export class HorizonWorld {
   }
 
   async #read(): Promise<void> {
-    const floor = this.#floor;
+    const acknowledged = this.#acknowledged;
     const order = shuffled(this.replicas.length, () => this.#random.fraction() < 0.5);
     const tally = new ReadTally(this.#majority, order, NO_HORIZON);
     let isDone = false;
     const ask = (slot: number, part: 'record' | 'header'): void => {
       const answer = (): void => {
         const { visible, committed } = this.replicas[slot] as ModelReplica;
-        const shown = this.wrong.readsTombstonesBack === true ? NO_HORIZON : committed;
+        const shown = this.defects.readsTombstonesBack === true ? NO_HORIZON : committed;
         const horizon = shown.length === 0 ? undefined : shown;
         if (visible === undefined) tally.onAbsent(slot, horizon);
         else
@@ -378,7 +381,7 @@ export class HorizonWorld {
         else if (step.kind === 'repair') repair(step.slot);
         else {
           isDone = true;
-          if (step.kind === 'respond') this.#answered(tally.record, floor);
+          if (step.kind === 'respond') this.#answered(tally.record, acknowledged);
         }
       }
     };
@@ -388,21 +391,21 @@ export class HorizonWorld {
     }
   }
 
-  /** The law: no answer is older than what was acknowledged or read before it began. */
-  #answered(record: Uint8Array | undefined, floor: Uint8Array): void {
+  /** Checks that no read returns less than what was acknowledged or read before it began. */
+  #answered(record: Uint8Array | undefined, acknowledged: Uint8Array): void {
     this.done.reads += 1;
     if (record === undefined) {
-      if (floor.length > 0) this.done.absentByHorizon += 1;
-      if (!this.#isDeleted(floor)) {
-        this.complaints.push(`absent was read, though ${nameOf(floor)} was there`);
+      if (acknowledged.length > 0) this.done.absentByHorizon += 1;
+      if (!this.#isDeleted(acknowledged)) {
+        this.violations.push(`absent was read, though ${nameOf(acknowledged)} was there`);
       }
       return;
     }
-    if (compareHorizons(versionIn(record), floor) < 0) {
-      if (isTombstone(record) && this.#isDeleted(floor)) return;
-      this.complaints.push(`${nameOf(versionIn(record))} was read after ${nameOf(floor)}`);
+    if (compareHorizons(versionIn(record), acknowledged) < 0) {
+      if (isTombstone(record) && this.#isDeleted(acknowledged)) return;
+      this.violations.push(`${nameOf(versionIn(record))} was read after ${nameOf(acknowledged)}`);
     }
-    this.#raiseFloor(versionIn(record));
+    this.#raiseAcknowledged(versionIn(record));
   }
 
   /** Whether the key has been deleted at or above this version. */
@@ -413,15 +416,16 @@ export class HorizonWorld {
     );
   }
 
-  #raiseFloor(version: Uint8Array): void {
-    if (compareHorizons(version, this.#floor) > 0) this.#floor = version;
+  #raiseAcknowledged(version: Uint8Array): void {
+    if (compareHorizons(version, this.#acknowledged) > 0) this.#acknowledged = version;
   }
 
+  /** Starts an attempt of `leader` to advance the horizon to a recent time. */
   #vote(leader: ModelReplica): void {
     this.#votes += 1;
     const { incarnation } = leader;
-    const wallMs = this.#nowMs - 1 - this.#below(8);
-    const horizon = encodeVersion(versionAt(wallMs, 100 + this.#below(1_000_000)));
+    const wallMs = this.#nowMs - 1 - this.#randomBelow(8);
+    const horizon = encodeVersion(versionAt(wallMs, 100 + this.#randomBelow(1_000_000)));
     const peers = this.replicas.map((replica) => this.#peerTo(replica));
     const vote = new HorizonVote(PARTITION, horizon, peers, {
       wallMs: () => 0,
@@ -445,13 +449,13 @@ export class HorizonWorld {
       await vote.promise();
       let isClean = true;
       for (const other of this.replicas) {
-        if (other === leader || this.wrong.skipsComparison === true || !isAlive()) continue;
+        if (other === leader || this.defects.skipsComparison === true || !isAlive()) continue;
         isClean = (await this.#compare(leader, other, horizon)) && isClean;
       }
       if (!isClean) continue;
       if (!isAlive()) return;
       await vote.seal().catch(async (error: unknown) => {
-        if (this.wrong.sealsAlone !== true || !isAlive()) throw error;
+        if (this.defects.sealsAlone !== true || !isAlive()) throw error;
         // An invariant of the vote prevents this defect, so the commit is sent directly.
         const request = { partition: PARTITION, horizon, promised: horizon, placementVersion: 1 };
         await Promise.all(
@@ -468,14 +472,15 @@ export class HorizonWorld {
 
   /** Compares one key as an exchange does. The two replicas are read at different times. */
   async #compare(own: ModelReplica, other: ModelReplica, horizon: Uint8Array): Promise<boolean> {
-    const theirs = await this.#soon(() => other.listed());
-    const mine = await this.#soon(() => own.listed());
+    const theirs = await this.#schedule(() => other.listed());
+    const mine = await this.#schedule(() => own.listed());
     for (const { winner, header, olderHeader } of findKeyDifferences(mine, theirs, false).keys) {
       const [from, to] = winner === 'own' ? [own, other] : [other, own];
-      const took = await this.#soon(() => {
+      const took = await this.#schedule(() => {
         const { visible, committed } = from;
         return (
-          visible === undefined || this.#soon(() => to.apply('copy', visible, committed) === 'took')
+          visible === undefined ||
+          this.#schedule(() => to.apply('copy', visible, committed) === 'took')
         );
       });
       if (!took || isAtOrBelow(olderHeader ?? header, horizon)) return false;
@@ -484,14 +489,14 @@ export class HorizonWorld {
   }
 
   #peerTo(replica: ModelReplica): Peer {
-    const { wrong } = this;
+    const { defects } = this;
     const ask = (kind: keyof RpcHandlers, request: { changeCount?: number }): Promise<object> =>
-      this.#soon(async () => {
+      this.#schedule(async () => {
         const { incarnation, horizons } = replica;
         const asked = { ...request };
-        if (wrong.ignoresMarks === true && kind === 'seal-horizon')
+        if (defects.ignoresChangeCounts === true && kind === 'seal-horizon')
           asked.changeCount = replica.table.changeCount(PARTITION);
-        if (wrong.sealsAlone === true && kind === 'release-horizon') return { kind: 'reply' };
+        if (defects.sealsAlone === true && kind === 'release-horizon') return { kind: 'reply' };
         const handlers: Partial<Record<keyof RpcHandlers, (asked: never) => Promise<object>>> = {
           'promise-horizon': (it) => horizons.promise(it),
           'seal-horizon': (it) => horizons.seal(it),
@@ -500,13 +505,14 @@ export class HorizonWorld {
         };
         const answer = (await handlers[kind]?.(asked as never)) as object;
         return replica.incarnation === incarnation
-          ? this.#soon(() => answer).catch(() => LOST)
+          ? this.#schedule(() => answer).catch(() => LOST)
           : LOST;
       }).catch(() => LOST);
     return { nodeId: replica.nodeId, connected: true, callRpc: ask } as unknown as Peer;
   }
 
-  #soon<T>(happen: () => T | Promise<T>): Promise<T> {
+  /** Runs `happen` at a random later step. Rejects if the event is lost instead. */
+  #schedule<T>(happen: () => T | Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
       this.later(
         () => resolve(happen()),
@@ -515,11 +521,11 @@ export class HorizonWorld {
     });
   }
 
-  #any<T>(items: readonly T[]): T {
-    return items[this.#below(items.length)] as T;
+  #pick<T>(items: readonly T[]): T {
+    return items[this.#randomBelow(items.length)] as T;
   }
 
-  #below(bound: number): number {
+  #randomBelow(bound: number): number {
     return Math.floor(this.#random.fraction() * bound);
   }
 }
@@ -546,9 +552,10 @@ async function runPromises(): Promise<void> {
 }
 
 /**
- * The numbers below `count`, 2 or more, in an order that coin tosses decide: a rising or falling
- * run, into which the rest is inserted by bisection. A sort with a random comparator would do too,
- * but tosses differently in each release of V8, and the seeds that show defects are pinned.
+ * Shuffles the numbers below `count`, which is at least 2, using coin tosses. It begins with a
+ * rising or falling run, and inserts the rest by bisection. A sort with a random comparator would
+ * be simpler, but each release of V8 calls the comparator differently, and the tests rely on fixed
+ * seeds.
  */
 function shuffled(count: number, toss: () => boolean): number[] {
   const isFalling = toss();

@@ -1,3 +1,7 @@
+// Tests a replica's side of tombstone garbage collection. A horizon is promised, sealed and
+// committed, in that order (src/replica/tombstones/horizons.ts). A committed horizon *hides* the
+// tombstones and expired values below it, which are then removed from the disk.
+
 import { describe, expect, test, vi } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
@@ -36,12 +40,12 @@ const HOUR_MS = 3_600_000;
 const KEY = bytes('k');
 const PARTITION = partitionOf(hashKey(KEY, false));
 /** Other keys of the same partition. */
-const [OTHER, DELETED, EXPIRED, EXPIRING, YOUNG, LIVE, ...MANY] = Array.from(
+const [OTHER, DELETED, EXPIRED, EXPIRING, DELETED_LATER, LIVE, ...MANY] = Array.from(
   { length: 20_000 },
   (_, i) => bytes(`key/${i}`),
-).filter(isHere) as [Buffer, Buffer, Buffer, Buffer, Buffer, Buffer, ...Buffer[]];
+).filter(isInPartition) as [Buffer, Buffer, Buffer, Buffer, Buffer, Buffer, ...Buffer[]];
 
-function isHere(key: Uint8Array): boolean {
+function isInPartition(key: Uint8Array): boolean {
   return partitionOf(hashKey(key, false)) === PARTITION;
 }
 
@@ -56,7 +60,7 @@ async function open(disk: FaultyDisk = createFaultyDisk()): Promise<TestReplica>
   return node;
 }
 
-async function ask<K extends RpcKind>(
+async function callRpc<K extends RpcKind>(
   { replica, time }: TestReplica,
   kind: K,
   request: RpcBody<K>,
@@ -71,19 +75,19 @@ async function ask<K extends RpcKind>(
 }
 
 async function promise(node: TestReplica, horizon: Uint8Array): Promise<number> {
-  const answer = await ask(node, 'promise-horizon', { partition: PARTITION, horizon });
+  const answer = await callRpc(node, 'promise-horizon', { partition: PARTITION, horizon });
   if (answer.kind !== 'reply') throw new Error(answer.message);
   return answer.changeCount;
 }
 
 const seal = (node: TestReplica, horizon: Uint8Array, changeCount: number) =>
-  ask(node, 'seal-horizon', { partition: PARTITION, horizon, changeCount });
+  callRpc(node, 'seal-horizon', { partition: PARTITION, horizon, changeCount });
 
 const commit = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
-  ask(node, 'commit-horizon', { partition: PARTITION, horizon, promised });
+  callRpc(node, 'commit-horizon', { partition: PARTITION, horizon, promised });
 
 const release = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
-  ask(node, 'release-horizon', { partition: PARTITION, horizon, promised });
+  callRpc(node, 'release-horizon', { partition: PARTITION, horizon, promised });
 
 async function commitAt(node: TestReplica, horizon: Uint8Array): Promise<void> {
   await seal(node, horizon, await promise(node, horizon));
@@ -96,7 +100,7 @@ async function commitAt(node: TestReplica, horizon: Uint8Array): Promise<void> {
 async function horizonsOf(node: TestReplica): Promise<readonly (number | undefined)[]> {
   const partitions = emptyPartitionSet();
   addPartition(partitions, PARTITION);
-  const answer = await ask(node, 'horizons', { partitions });
+  const answer = await callRpc(node, 'horizons', { partitions });
   if (answer.kind !== 'reply') throw new Error(answer.message);
   return [0, 16, 32].map((at) => {
     const wallMs = Buffer.from(answer.horizons).readUIntBE(at, 6);
@@ -131,7 +135,9 @@ describe('a promised horizon', () => {
     const node = await open();
     await promise(node, horizonAt(5));
     const request = { partition: PARTITION, horizon: horizonAt(4) };
-    expect(await ask(node, 'promise-horizon', request)).toMatchObject({ promised: horizonAt(5) });
+    expect(await callRpc(node, 'promise-horizon', request)).toMatchObject({
+      promised: horizonAt(5),
+    });
   });
 
   test('is enforced at once, before it is on disk', async () => {
@@ -139,7 +145,7 @@ describe('a promised horizon', () => {
     const node = await open(disk);
     disk.failNextCommit = 'lost';
     const request = { partition: PARTITION, horizon: horizonAt(5) };
-    expect(await ask(node, 'promise-horizon', request)).toMatchObject({ code: 'STORE_FAILED' });
+    expect(await callRpc(node, 'promise-horizon', request)).toMatchObject({ code: 'STORE_FAILED' });
     await node.time.advance(2_000);
     expect(await applyOne(node, KEY, recordOf(KEY, 5))).toMatchObject(REFUSED);
     // It is written when it is requested again, though memory has it already.
@@ -148,7 +154,7 @@ describe('a promised horizon', () => {
     expect(await horizonsOf(await open(disk))).toEqual([5, undefined, undefined]);
   });
 
-  test('is refused if it is near the clock or ahead of it', async () => {
+  test('is refused unless it is behind the clock by at least half of horizonLagMs', async () => {
     const node = await openTestReplica(createFaultyDisk(), { horizonLagMs: 10_000 });
     for (const [atMs, code] of [
       [1, 'CLOCK_DRIFT'],
@@ -156,7 +162,7 @@ describe('a promised horizon', () => {
       [-5_000, undefined],
     ] as const) {
       const request = { partition: PARTITION, horizon: horizonAt(atMs) };
-      const answer = await ask(node, 'promise-horizon', request);
+      const answer = await callRpc(node, 'promise-horizon', request);
       expect(answer.kind === 'reply' ? undefined : answer.code).toBe(code);
     }
   });
@@ -165,10 +171,10 @@ describe('a promised horizon', () => {
     const node = await open();
     const request = { partition: PARTITION, horizon: horizonAt(HOUR_MS) };
     node.time.clock.skewMs = 2 * HOUR_MS;
-    expect(await ask(node, 'promise-horizon', request)).toMatchObject({ code: 'CLOCK_DRIFT' });
+    expect(await callRpc(node, 'promise-horizon', request)).toMatchObject({ code: 'CLOCK_DRIFT' });
   });
 
-  test('far ahead of the clock is named to refused writes, so that a round can place them above it', async () => {
+  test('far ahead of the clock is reported to refused writes, so that a round can retry them above it', async () => {
     const disk = createFaultyDisk();
     const time = createVirtualTime(START_WALL_MS);
     time.clock.skewMs = HOUR_MS;
@@ -231,14 +237,15 @@ describe('a sealed horizon', () => {
     const disk = createFaultyDisk();
     await open(disk);
     const batch = disk.store.batch();
+    // The replica remembers at most 10,000 corrupt keys, so KEY is not among them.
     const others = Array.from({ length: 11_000 }, (_, i) => bytes(`a/${i}`)).filter(
-      (key) => !isHere(key),
+      (key) => !isInPartition(key),
     );
     for (const key of [...others, KEY]) batch.put(recordKey(key), bytes('garbage'));
     await batch.commit({ sync: true });
     await crash(disk);
     const node = await open(disk);
-    expect(node.replica.corruptKeys.some(({ key }) => isHere(key))).toBe(false);
+    expect(node.replica.corruptKeys.some(({ key }) => isInPartition(key))).toBe(false);
     const changeCount = await promise(node, horizonAt(5));
     expect(await seal(node, horizonAt(5), changeCount)).toMatchObject({ code: 'RECORD_CORRUPT' });
   });
@@ -266,7 +273,7 @@ describe('a sealed horizon', () => {
     expect(await horizonsOf(node)).toEqual([7, 7, 7]);
   });
 
-  test('may be committed by a later vote that has found it', async () => {
+  test('may be committed by a later leader that finds it sealed', async () => {
     const node = await open();
     await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
     await promise(node, horizonAt(7));
@@ -275,7 +282,7 @@ describe('a sealed horizon', () => {
   });
 });
 
-/** Whether the key has a record on disk. It must have an index entry exactly then. */
+/** Whether the key has a record on disk. Expects a segment index entry if and only if it does. */
 async function isStored(disk: FaultyDisk, key: Uint8Array): Promise<boolean> {
   const [record, entry] = await disk.store.getMany([
     recordKey(key),
@@ -285,25 +292,31 @@ async function isStored(disk: FaultyDisk, key: Uint8Array): Promise<boolean> {
   return record !== undefined;
 }
 
-/** Five records of the partition: the horizon at 30 hides the first two. */
-async function filled(disk: FaultyDisk): Promise<TestReplica> {
+/**
+ * Opens a replica with five records in the partition. A horizon at 30 hides DELETED, and EXPIRED,
+ * which expires at 30. EXPIRING expires at 40.
+ */
+async function openFilled(disk: FaultyDisk): Promise<TestReplica> {
   const node = await open(disk);
   const fill: readonly (readonly [Uint8Array, number, string])[] = [
     [DELETED, 1, 'delete'],
     [EXPIRED, 3, 'expire'],
     [EXPIRING, 4, 'expire'],
-    [YOUNG, 31, 'delete'],
+    [DELETED_LATER, 31, 'delete'],
     [LIVE, 2, 'put'],
   ];
   for (const [key, atMs, kind] of fill) await applyOne(node, key, recordFor({ key, atMs, kind }));
   return node;
 }
 
-/** The horizon at 30 is committed. The tombstone has been found, and the expired record is being read. */
-async function duringRemoval(
+/**
+ * Commits the horizon at 30, and pauses the removal of hidden records. It has found the tombstone,
+ * and its read of the expired record waits for `endRead`.
+ */
+async function pauseDuringRemoval(
   disk: FaultyDisk,
 ): Promise<{ node: TestReplica; endRead: () => void }> {
-  const node = await filled(disk);
+  const node = await openFilled(disk);
   const getMany = disk.store.getMany.bind(disk.store);
   let openGate: (() => void) | undefined;
   vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
@@ -319,9 +332,9 @@ async function duringRemoval(
 describe('a committed horizon', () => {
   test('makes the reads in flight read again, all in one lookup', async () => {
     const disk = createFaultyDisk();
-    const node = await filled(disk);
+    const node = await openFilled(disk);
     const endRead = closeGate(disk, 'readResultGate');
-    const calls = [EXPIRING, YOUNG, LIVE].map((key) => readCall(key));
+    const calls = [EXPIRING, DELETED_LATER, LIVE].map((key) => readCall(key));
     for (const call of calls) node.replica.read(call, 0, 'record');
     await node.time.runReady();
     disk.readResultGate = undefined;
@@ -336,20 +349,20 @@ describe('a committed horizon', () => {
 
   test('hides tombstones and expired records at once, and removes them from disk', async () => {
     const disk = createFaultyDisk();
-    const node = await filled(disk);
+    const node = await openFilled(disk);
     const horizon = horizonAt(30);
     await commitAt(node, horizon);
     for (const key of [DELETED, EXPIRED]) {
       expect(await readOne(node, key)).toEqual({ kind: 'absent', horizon });
     }
-    for (const key of [EXPIRING, YOUNG, LIVE]) {
+    for (const key of [EXPIRING, DELETED_LATER, LIVE]) {
       expect(await readOne(node, key)).toMatchObject({ kind: 'found', horizon });
     }
     const page = await node.replica.scan(scanOf(), Infinity);
     expect(page.kind === 'page' && page.entries).toHaveLength(3);
     await node.time.runReady();
     for (const key of [DELETED, EXPIRED]) expect(await isStored(disk, key)).toBe(false);
-    for (const key of [EXPIRING, YOUNG, LIVE]) expect(await isStored(disk, key)).toBe(true);
+    for (const key of [EXPIRING, DELETED_LATER, LIVE]) expect(await isStored(disk, key)).toBe(true);
     expect(node.replica.horizons.hidden.dropped).toBe(2);
     expect(summarizeTrees(node.replica.trees)).toEqual(
       summarizeTrees(await treesOnDisk(disk.store)),
@@ -364,7 +377,7 @@ describe('a committed horizon', () => {
 
   test('reads only the segments in which it hides something', async () => {
     const disk = createFaultyDisk();
-    const node = await filled(disk);
+    const node = await openFilled(disk);
     for (const key of MANY) {
       node.replica.apply(applyCall(key, recordFor({ key, atMs: 500, kind: 'expire' })), 0);
     }
@@ -384,10 +397,10 @@ describe('a committed horizon', () => {
     { kind: 'delete', isIndexed: true },
     { kind: 'delete', isIndexed: false },
   ])(
-    'keeps a $kind that comes during the removal (indexed: $isIndexed)',
+    'keeps a $kind that arrives during the removal of hidden records (indexed: $isIndexed)',
     async ({ kind, isIndexed }) => {
       const disk = createFaultyDisk();
-      const { node, endRead } = await duringRemoval(disk);
+      const { node, endRead } = await pauseDuringRemoval(disk);
       const later = recordFor({ key: DELETED, atMs: 100, kind });
       expect(await applyOne(node, DELETED, later)).toEqual({ kind: 'applied' });
       if (!isIndexed) node.replica.index.markUnindexed(DELETED);
@@ -403,17 +416,17 @@ describe('a committed horizon', () => {
     },
   );
 
-  test('removes a record of which memory cannot tell whether it has changed', async () => {
+  test('removes a hidden record even if the key index was cleared since it was found', async () => {
     const disk = createFaultyDisk();
-    const { node, endRead } = await duringRemoval(disk);
+    const { node, endRead } = await pauseDuringRemoval(disk);
     const rebuilt = node.replica.sweeper.rebuild(PLAIN_SWEEP.signal);
-    const endWalk = closeGate(disk, 'indexLoadGate');
+    const endIndexLoad = closeGate(disk, 'indexLoadGate');
     await node.time.runReady();
     await rebuilt;
     endRead();
     await node.time.runReady();
     expect(node.replica.horizons.hidden.dropped).toBe(2);
-    endWalk();
+    endIndexLoad();
     await node.time.runReady();
     expect(summarizeTrees(node.replica.trees)).toEqual(
       summarizeTrees(await treesOnDisk(disk.store)),
@@ -423,23 +436,29 @@ describe('a committed horizon', () => {
   test.each([
     { sweep: 'counts them', isDropped: false, dropped: 4 },
     { sweep: 'removes them', isDropped: true, dropped: 0 },
-  ])('removes records once if a sweep $sweep meanwhile', async ({ isDropped, dropped }) => {
-    const disk = createFaultyDisk();
-    const { node, endRead } = await duringRemoval(disk);
-    const swept = node.replica.sweeper.sweep(PARTITION, { ...PLAIN_SWEEP, drop: () => isDropped });
-    await node.time.runReady();
-    await swept;
-    endRead();
-    await commitAt(node, horizonAt(40));
-    expect(node.replica.horizons.hidden.dropped).toBe(dropped);
-    expect(summarizeTrees(node.replica.trees)).toEqual(
-      summarizeTrees(await treesOnDisk(disk.store)),
-    );
-  });
+  ])(
+    'removes each record only once if a sweep $sweep meanwhile',
+    async ({ isDropped, dropped }) => {
+      const disk = createFaultyDisk();
+      const { node, endRead } = await pauseDuringRemoval(disk);
+      const swept = node.replica.sweeper.sweep(PARTITION, {
+        ...PLAIN_SWEEP,
+        drop: () => isDropped,
+      });
+      await node.time.runReady();
+      await swept;
+      endRead();
+      await commitAt(node, horizonAt(40));
+      expect(node.replica.horizons.hidden.dropped).toBe(dropped);
+      expect(summarizeTrees(node.replica.trees)).toEqual(
+        summarizeTrees(await treesOnDisk(disk.store)),
+      );
+    },
+  );
 
   test('has hidden records removed later if a stop interrupts that', async () => {
     const disk = createFaultyDisk();
-    const { node, endRead } = await duringRemoval(disk);
+    const { node, endRead } = await pauseDuringRemoval(disk);
     const closed = closeReplica(node);
     endRead();
     await closed;
@@ -450,7 +469,7 @@ describe('a committed horizon', () => {
 
   test('has hidden records removed later if their read fails', async () => {
     const disk = createFaultyDisk();
-    const node = await filled(disk);
+    const node = await openFilled(disk);
     vi.spyOn(disk.store, 'cursor').mockImplementationOnce(() => {
       throw new StoreError('failed', 'Input/output error');
     });
@@ -460,9 +479,9 @@ describe('a committed horizon', () => {
     expect([await isStored(disk, DELETED), await isStored(disk, EXPIRED)]).toEqual([false, false]);
   });
 
-  test('has the records removed that an earlier start stored', async () => {
+  test('has hidden records removed that were stored before a restart', async () => {
     const disk = createFaultyDisk();
-    await closeReplica(await filled(disk));
+    await closeReplica(await openFilled(disk));
     const node = await open(disk);
     await commitAt(node, horizonAt(30));
     expect(node.replica.horizons.hidden.dropped).toBe(2);
@@ -472,7 +491,7 @@ describe('a committed horizon', () => {
 
   test('answers copies of hidden records as if they were stored, so that they do not return', async () => {
     const disk = createFaultyDisk();
-    const node = await filled(disk);
+    const node = await openFilled(disk);
     await commitAt(node, horizonAt(30));
     await node.time.runReady();
     const tombstone = recordFor({ key: DELETED, atMs: 1, kind: 'delete' });
@@ -488,7 +507,7 @@ describe('a committed horizon', () => {
 
   test('has hidden records removed after a crash that came before their removal', async () => {
     const disk = createFaultyDisk();
-    await filled(disk);
+    await openFilled(disk);
     const horizon = horizonAt(30);
     const entry = encodeHorizonEntry(PARTITION, {
       promised: horizon,
@@ -529,7 +548,7 @@ describe('a committed horizon', () => {
     const node = await open(disk);
     const damaged = byPartition.get(Math.min(...byPartition.keys())) as Buffer;
     disk.damagedKey = recordKey(damaged);
-    // Otherwise it would not be read.
+    // With its header in the index, the damaged record would not be read.
     node.replica.index.markUnindexed(damaged);
     const dropped = node.replica.horizons.hidden.dropAll();
     await node.time.runReady();
@@ -542,7 +561,7 @@ describe('a committed horizon', () => {
 });
 
 test.each(['promised', 'sealed', 'committed'] as const)(
-  'a horizon that was %s is there after a crash',
+  'a horizon that was %s survives a crash',
   async (step) => {
     const disk = createFaultyDisk();
     const node = await open(disk);
@@ -571,7 +590,7 @@ test('horizons that fail their checksum are reported as damage', async () => {
   await expect(loadHorizons(disk.store)).rejects.toMatchObject({ reason: 'corrupt' });
 });
 
-test('of own and adopted horizons the higher ones count, and are durable', async () => {
+test('a replica that adopts horizons keeps the higher of those and its own, durably', async () => {
   const disk = createFaultyDisk();
   const node = await open(disk);
   await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
@@ -595,16 +614,16 @@ test('requests without a valid partition or horizon are refused', async () => {
     { partition: 0.5, horizon: horizonAt(1) },
     { partition: 1, horizon: new Uint8Array(15) },
   ]) {
-    expect(await ask(node, 'promise-horizon', request)).toMatchObject(bad);
-    expect(await ask(node, 'seal-horizon', { ...request, changeCount: 0 })).toMatchObject(bad);
+    expect(await callRpc(node, 'promise-horizon', request)).toMatchObject(bad);
+    expect(await callRpc(node, 'seal-horizon', { ...request, changeCount: 0 })).toMatchObject(bad);
     const settlement = { ...request, promised: request.horizon };
-    expect(await ask(node, 'commit-horizon', settlement)).toMatchObject(bad);
-    expect(await ask(node, 'release-horizon', settlement)).toMatchObject(bad);
+    expect(await callRpc(node, 'commit-horizon', settlement)).toMatchObject(bad);
+    expect(await callRpc(node, 'release-horizon', settlement)).toMatchObject(bad);
   }
-  expect(await ask(node, 'horizons', { partitions: new Uint8Array(31) })).toMatchObject(bad);
+  expect(await callRpc(node, 'horizons', { partitions: new Uint8Array(31) })).toMatchObject(bad);
 });
 
-test('a rebuild that starts over keeps the horizon that it first set aside', async () => {
+test('a rebuild that starts over keeps the horizon that it first suspended', async () => {
   const node = await open();
   const { horizons } = node.replica;
   for (const atMs of [20, 10]) {

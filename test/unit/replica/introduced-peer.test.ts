@@ -12,17 +12,20 @@ const incarnation = (wallMs: number): Uint8Array => {
   return Uint8Array.from(bytes);
 };
 
-/** The node `n1`, as another node sees it. It introduces itself with `reply`. */
-function checkFeatures(reply: { current: IntroductionResponse }) {
+/**
+ * Creates the peer through which n2 calls n1. n1 responds to each introduction with
+ * `reply.current`. `introductions` collects those that n2 has sent.
+ */
+function createPeer(reply: { current: IntroductionResponse }) {
   const time = createVirtualTime();
   const memory = new PeerMemory('n2');
-  const told: Introduction[] = [];
+  const introductions: Introduction[] = [];
   let events: PeerEvents | undefined;
-  const way = {
+  const rawPeer = {
     nodeId: 'n1',
     connected: true,
     async callRpc(_: string, request: Introduction) {
-      told.push(request);
+      introductions.push(request);
       return reply.current;
     },
     read: (call: ReadCall, slot: number) =>
@@ -30,9 +33,9 @@ function checkFeatures(reply: { current: IntroductionResponse }) {
   } as unknown as Peer;
   const peer = new IntroducedPeer({
     nodeId: 'n1',
-    connect(heard) {
-      events = heard;
-      return way;
+    connect(peerEvents) {
+      events = peerEvents;
+      return rawPeer;
     },
     clock: time.clock,
     timers: time.timers,
@@ -60,7 +63,7 @@ function checkFeatures(reply: { current: IntroductionResponse }) {
     events?.onConnected();
     await time.advance(1);
   };
-  return { time, memory, told, peer, connect };
+  return { time, memory, introductions, peer, connect };
 }
 
 async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Promise<string> {
@@ -79,22 +82,23 @@ async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Pro
 }
 
 describe('a peer', () => {
-  test('gets no more requests once a third node reports a later incarnation of it, and is told so', async () => {
+  test('gets no more calls once a third node reports a later incarnation of it, and is told about that incarnation', async () => {
     const reply: { current: IntroductionResponse } = {
       current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 9 },
     };
-    const { time, memory, told, peer, connect } = checkFeatures(reply);
+    const { time, memory, introductions, peer, connect } = createPeer(reply);
     await connect();
     expect(peer.connected).toBe(true);
     expect(await read(peer, time)).toBe('absent');
 
-    // An old folder of n1, of its fifth incarnation, was put back. n3 has recorded the seventh.
+    // n1 has been restored from an old folder with incarnation 5, but n3 remembers incarnation 7.
+    // Once n1 is told so, it starts incarnation 8 and is rebuilt.
     reply.current = { ...reply.current, state: 'refilling', incarnation: incarnation(8) };
     memory.learnAll([{ nodeId: 'n1', incarnation: incarnation(7) }]);
     expect(peer.connected).toBe(false);
     expect(await read(peer, time)).toBe('unreachable');
     await time.advance(10);
-    expect(told.at(-1)?.remembers?.incarnation).toEqual(incarnation(7));
+    expect(introductions.at(-1)?.remembers?.incarnation).toEqual(incarnation(7));
     expect(peer.connected).toBe(false);
 
     reply.current = { ...reply.current, state: 'serving', commitCounter: 20 };
@@ -103,24 +107,24 @@ describe('a peer', () => {
     expect(await read(peer, time)).toBe('absent');
   });
 
-  test('has its commit counter remembered only after it was told the one remembered before', async () => {
+  test('is told its remembered commit counter before a higher one replaces it', async () => {
     const reply: { current: IntroductionResponse } = {
       current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 20 },
     };
-    const { told, connect } = checkFeatures(reply);
+    const { introductions, connect } = createPeer(reply);
     await connect();
-    // It comes back with a higher counter. That means nothing: it may have lost the commits up to
-    // 20, and continued from 9.
+    // n1 comes back with a higher counter, which proves nothing: it may have lost its commits from
+    // 10 to 20, and have continued from 9.
     reply.current = { ...reply.current, commitCounter: 1_000 };
     await connect();
-    expect(told.at(-1)?.remembers?.commitCounter).toBe(20);
+    expect(introductions.at(-1)?.remembers?.commitCounter).toBe(20);
   });
 
-  test('in an older incarnation than is known is never used', async () => {
+  test('is never used if a later incarnation of it is known', async () => {
     const reply: { current: IntroductionResponse } = {
       current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 9 },
     };
-    const { time, memory, peer, connect } = checkFeatures(reply);
+    const { time, memory, peer, connect } = createPeer(reply);
     const connected = connect();
     // A later incarnation becomes known during the introduction.
     memory.learn('n1', incarnation(7), 0);

@@ -1,3 +1,6 @@
+// Tests the assertions that guard a replica's data, mostly by provoking the states that they
+// forbid.
+
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { createInitialList } from '../../../src/core/members/member-list.js';
@@ -32,7 +35,7 @@ const KEY = bytes('k');
 test('a record is never replaced by an older one', async () => {
   const store = await createMemoryStoreOpener().open();
   const keyHash = hashKey(KEY, false);
-  const held = {
+  const keyState = {
     key: KEY,
     keyHash,
     next: undefined,
@@ -41,13 +44,13 @@ test('a record is never replaced by an older one', async () => {
     winner: undefined,
   };
   const batch = store.batch();
-  expectFailedAssertion(() => writeApplied(batch, held, recordOf(KEY, 1)), 'an older one');
+  expectFailedAssertion(() => writeApplied(batch, keyState, recordOf(KEY, 1)), 'an older one');
   expect(batch.length).toBe(0);
-  writeApplied(batch, held, recordOf(KEY, 3));
+  writeApplied(batch, keyState, recordOf(KEY, 3));
   expect(batch.length).toBe(1);
 });
 
-test('a key for which the store returns no answer does not count as absent', async () => {
+test('a key does not count as absent if the store returns too few values', async () => {
   let isShort = false;
   const opener = wrapStore(createMemoryStoreOpener(), (store) => ({
     getMany: async (keys) => (await store.getMany(keys)).slice(isShort ? 1 : 0),
@@ -62,7 +65,7 @@ test('a key for which the store returns no answer does not count as absent', asy
   await closeReplica(node);
 });
 
-test('a page that has looked at no key does not say that the range has ended', () => {
+test('a partial page cannot be built before a key has been examined', () => {
   const page = new PageFiller(scanOf(), new HorizonTable());
   expectFailedAssertion(() => page.buildPartialPage(), 'looked at a key');
   page.markExamined(KEY);
@@ -93,10 +96,11 @@ test('a folder whose replica is in an unknown state is not opened', async () => 
   });
 });
 
-test('a failed assertion refuses its whole group, and the next group is written', async () => {
+test('with the planted defect that promises are ignored, an assertion refuses the whole group, and the next group is written', async () => {
   const node = await openTestReplica(createMemoryStoreOpener());
   const { promises } = node.replica;
   promises.raise(KEY, hashKey(KEY, false), encodeVersion(versionOf(recordOf(KEY, 5))));
+  // A planted defect: writes ignore promises, so that only the assertion can stop the write of KEY.
   promises.checkWrite = () => undefined;
   const keys = [bytes('before'), KEY, bytes('after')];
   const calls = keys.map((key) => applyCall(key, recordOf(key, 1)));
@@ -149,7 +153,7 @@ test('a snapshot is closed, completed and read in that order', async () => {
   expect(takeFailedAssertions()).toHaveLength(2);
 });
 
-test('the membership state never goes back, and skips no fill', () => {
+test('the membership state never goes back, and serves no partition that has not been copied', () => {
   const list = createInitialList({ members: [], replication: 1 });
   const current = { list, places: ['arriving'], votes: { promised: '2', accepted: '1' } } as const;
   const changing = (change: object) => () => assertMayFollow(current, { ...current, ...change });

@@ -9,7 +9,7 @@ test.each([
   [16, 1],
   [8, 5],
 ])(
-  'with %i bits a key the filter reports all its keys, and under %i percent of others',
+  'with %i bits per key, the filter reports all its keys, and under %i percent of other keys',
   (bits, percent) => {
     const numbers = Array.from({ length: 20_000 }, (_, i) => i);
     const filter = new KeyFilter((numbers.length * bits) / 8);

@@ -12,14 +12,14 @@ import {
 } from '../../../src/replica/cache/key-index.js';
 import { bytes, recordOf, stampedAt } from './fixtures.js';
 
-const indexFor = (keys: number, seed = 'seed') =>
+const createIndex = (keys: number, seed = 'seed') =>
   new KeyIndex(keys * INDEX_BYTES_PER_KEY, bytes(seed));
-const longest = () => Buffer.alloc(DEFAULT_LIMITS.maxKeyBytes, 0xff);
-const keysOf = (name: string, length: number) =>
+const longestKey = () => Buffer.alloc(DEFAULT_LIMITS.maxKeyBytes, 0xff);
+const createKeys = (name: string, length: number) =>
   Array.from({ length }, (_, i) => bytes(`${name}/${i}`));
 
-test('the index tells the size of a large record, never too low and at most a tenth too high', () => {
-  const index = indexFor(4);
+test('the size of a record above 1 KiB is never too low and at most a tenth too high, and that of a small one is 0', () => {
+  const index = createIndex(4);
   const key = bytes('key');
   expect(index.recordSize(key)).toBeUndefined();
   fc.assert(
@@ -35,8 +35,8 @@ test('the index tells the size of a large record, never too low and at most a te
 });
 
 test('a lookup tells an absent key from an unindexed one', () => {
-  const index = indexFor(4);
-  const keys = keysOf('key', 3);
+  const index = createIndex(4);
+  const keys = createKeys('key', 3);
   const [indexed, unindexed] = keys as [Buffer, Buffer];
   index.set(indexed, recordOf(indexed, 1));
   index.markUnindexed(unindexed);
@@ -44,8 +44,8 @@ test('a lookup tells an absent key from an unindexed one', () => {
   expect(index.getMany(keys)).toEqual([header, 'unindexed', 'absent']);
 });
 
-test('of each key the index has the last header, or says that it may have the key', () => {
-  const keys = keysOf('key', 24);
+test('after any operations, the index has the latest header of a key, or says that it may have the key', () => {
+  const keys = createKeys('key', 24);
   const action = fc.constantFrom(
     'set',
     'set',
@@ -55,39 +55,41 @@ test('of each key the index has the last header, or says that it may have the ke
     'markUnindexed',
     'remove',
   );
-  const step = fc.record({ action, key: fc.constantFrom(...keys), clears: fc.nat(60) });
-  const steps = fc.array(step, { maxLength: 150, size: 'max' });
+  const stepArbitrary = fc.record({ action, key: fc.constantFrom(...keys), clears: fc.nat(60) });
+  const steps = fc.array(stepArbitrary, { maxLength: 150, size: 'max' });
   fc.assert(
     fc.property(fc.integer({ min: 1, max: 30 }), fc.string(), steps, (capacity, seed, history) => {
-      const index = indexFor(capacity, seed);
-      // The time of the last record; undefined if any record may be there.
+      const index = createIndex(capacity, seed);
+      // For each key that was added, the time of its latest record, or undefined if that is
+      // unknown.
       const model = new Map<Uint8Array, number | undefined>();
-      for (const [atMs, { key, ...one }] of history.entries()) {
-        if (one.clears === 30) [index, model].forEach((both) => both.clear());
-        if (one.action === 'set' || one.action === 'setIfUnknown')
-          index[one.action](key, recordOf(key, atMs));
-        else index[one.action](key);
-        if (one.action === 'set' || (one.action === 'setIfUnknown' && !model.has(key)))
+      for (const [atMs, { key, ...step }] of history.entries()) {
+        // About one step in 60 clears the index.
+        if (step.clears === 30) [index, model].forEach((both) => both.clear());
+        if (step.action === 'set' || step.action === 'setIfUnknown')
+          index[step.action](key, recordOf(key, atMs));
+        else index[step.action](key);
+        if (step.action === 'set' || (step.action === 'setIfUnknown' && !model.has(key)))
           model.set(key, atMs);
-        else if (one.action === 'markUnindexed') model.set(key, undefined);
-        else if (one.action === 'remove') model.delete(key);
-        if (one.action === 'set' && index.get(key) === undefined) return false;
+        else if (step.action === 'markUnindexed') model.set(key, undefined);
+        else if (step.action === 'remove') model.delete(key);
+        if (step.action === 'set' && index.get(key) === undefined) return false;
         if (![...model.keys()].every((known) => index.mayHave(known))) return false;
       }
-      const held = keys.filter((key) => index.get(key) !== undefined);
-      expect(held.map((key) => stampedAt(index.get(key) as Uint8Array))).toEqual(
-        held.map((key) => model.get(key)),
+      const indexed = keys.filter((key) => index.get(key) !== undefined);
+      expect(indexed.map((key) => stampedAt(index.get(key) as Uint8Array))).toEqual(
+        indexed.map((key) => model.get(key)),
       );
-      return held.length === index.size && index.size <= capacity;
+      return indexed.length === index.size && index.size <= capacity;
     }),
     { seed: 3, numRuns: 500 },
   );
 });
 
-test('an index with room keeps every header, and uses the room of removed keys again', () => {
-  const index = indexFor(20_000);
+test('an index with enough capacity keeps every header, and reuses the slots of removed keys', () => {
+  const index = createIndex(20_000);
   for (const round of ['first', 'second']) {
-    const keys = keysOf(round, 20_000);
+    const keys = createKeys(round, 20_000);
     expect(keys.some((key) => index.mayHave(key))).toBe(false);
     for (const key of keys) index.set(key, recordOf(key, 1));
     const isKept = (key: Buffer) =>
@@ -99,10 +101,12 @@ test('an index with room keeps every header, and uses the room of removed keys a
 });
 
 test('an index that shrinks forgets no key, and keeps the right headers of as many as fit', () => {
-  const index = indexFor(20_000);
-  const keys = keysOf('key', 24_000);
+  const index = createIndex(20_000);
+  const keys = createKeys('key', 24_000);
+  // Of the 50 bytes per key, the filter takes 5 and a slot 45.
   const filterBytes = 20_000 * 5;
   let added = 0;
+  // The capacities lie around the boundaries of pages, which have 4,096 slots.
   for (const capacity of [20_000, 16_384, 16_383, 9_000, 4_096]) {
     index.shrink(filterBytes + 45 * capacity);
     for (const key of keys.slice(added, added + (added === 0 ? 20_000 : 1_000)))
@@ -112,35 +116,36 @@ test('an index that shrinks forgets no key, and keeps the right headers of as ma
     expect(times.filter(Boolean)).toHaveLength(capacity);
     expect(keys.slice(0, added).every((key) => index.mayHave(key))).toBe(true);
   }
+  // One page always stays, and the index never grows back.
   for (const limit of [0, Infinity]) index.shrink(limit);
   expect(index.capacity).toBe(4_096);
 });
 
 test.each(['get', 'markUsed'] as const)(
-  'keys that come once displace each other, but no key that is used often by %s',
+  'keys that are seen once evict each other, but no key that %s often uses',
   (use) => {
-    const index = indexFor(16);
-    const hot = keysOf('hot', 8);
+    const index = createIndex(16);
+    const hot = createKeys('hot', 8);
     for (const key of hot) index.set(key, recordOf(key, 1));
-    for (const cold of keysOf('cold', 100)) {
+    for (const cold of createKeys('cold', 100)) {
       index.set(cold, recordOf(cold, 1));
       expect(hot.filter((key) => !index[use](key))).toEqual([]);
     }
   },
 );
 
-test('keys beyond the limit for keys are left out', () => {
-  const index = indexFor(16);
-  const [one, other] = [Buffer.alloc(5_000, 'a'), Buffer.alloc(5_000, 'b')];
-  index.setIfUnknown(one, recordOf(one, 1));
+test('keys that are too long are not indexed, but the index says that it may have them', () => {
+  const index = createIndex(16);
+  const [first, other] = [Buffer.alloc(5_000, 'a'), Buffer.alloc(5_000, 'b')];
+  index.setIfUnknown(first, recordOf(first, 1));
   index.set(other, recordOf(other, 1));
-  expect([index.size, index.mayHave(one), index.mayHave(other)]).toEqual([0, true, true]);
+  expect([index.size, index.mayHave(first), index.mayHave(other)]).toEqual([0, true, true]);
 });
 
 test('each part of a fingerprint depends on the seed, the length and every byte of a key', () => {
-  const keys = [Buffer.alloc(1), Buffer.alloc(2), longest(), longest().subarray(1)];
+  const keys = [Buffer.alloc(1), Buffer.alloc(2), longestKey(), longestKey().subarray(1)];
   for (const at of [0, 1, 2_000, DEFAULT_LIMITS.maxKeyBytes - 1]) {
-    keys.push(longest().fill(0xfe, at, at + 1));
+    keys.push(longestKey().fill(0xfe, at, at + 1));
   }
   const parts = ['one', 'other'].flatMap((seed) => {
     const fingerprint = new Fingerprint(bytes(seed));
@@ -156,7 +161,7 @@ test('the sums of a fingerprint are exact, even for the longest key', () => {
   const fingerprint = new Fingerprint(bytes('seed'));
   const partOf = (first: number, last: number) => {
     fingerprint.compute(
-      longest()
+      longestKey()
         .fill(first, 0, 1)
         .fill(last, DEFAULT_LIMITS.maxKeyBytes - 1),
     );
@@ -168,7 +173,7 @@ test('the sums of a fingerprint are exact, even for the longest key', () => {
 });
 
 test('a batch finds the headers and sizes that single lookups find', () => {
-  const keys = keysOf('key', 100);
+  const keys = createKeys('key', 100);
   const batch = fc.array(fc.record({ key: fc.constantFrom(...keys), isWanted: fc.boolean() }), {
     maxLength: MAX_BATCH_KEYS,
     size: 'max',
@@ -176,7 +181,7 @@ test('a batch finds the headers and sizes that single lookups find', () => {
   const target = new Uint8Array(MAX_BATCH_KEYS * HEADER_BYTES);
   fc.assert(
     fc.property(fc.nat(keys.length), batch, (added, asked) => {
-      const index = indexFor(70);
+      const index = createIndex(70);
       for (const [i, key] of keys.slice(0, added).entries())
         index.set(key, recordOf(key, i), 100 * (i + 1));
       const lookups = asked.map(({ key, isWanted }): HeaderLookup => ({
@@ -199,11 +204,14 @@ test('a batch finds the headers and sizes that single lookups find', () => {
 });
 
 test('many keys are set and found as if one by one, also while they evict each other', () => {
-  const keys = [...keysOf('key', 3 * MAX_BATCH_KEYS), Buffer.concat([longest(), bytes('x')])];
+  const keys = [
+    ...createKeys('key', 3 * MAX_BATCH_KEYS),
+    Buffer.concat([longestKey(), bytes('x')]),
+  ];
   const groups = fc.array(fc.shuffledSubarray(keys), { maxLength: 5 });
   fc.assert(
     fc.property(fc.integer({ min: 1, max: 2 * keys.length }), groups, (capacity, history) => {
-      const index = indexFor(capacity);
+      const index = createIndex(capacity);
       const latest = new Map<Uint8Array, Uint8Array>();
       for (const [atMs, group] of history.entries()) {
         const records = group.map((key) => recordOf(key, atMs));

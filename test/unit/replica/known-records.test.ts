@@ -1,3 +1,6 @@
+// Tests `KnownRecords`, the replica's in-memory view of its records. The tests play the part of the
+// group commit, and report batches that are never really written.
+
 import { describe, expect, test, vi } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -31,8 +34,8 @@ function loadKeys(known: KnownRecords, keys: readonly Uint8Array[]): Promise<voi
   return known.sortedKeys.load(ALL_KEYS, async () => ({ keys, isComplete: true }));
 }
 
-/** Memory over an empty store, after its walk. */
-async function walked() {
+/** Creates `KnownRecords` for an empty store, and loads its index. */
+async function createLoaded() {
   const time = createVirtualTime();
   const checkFiles = vi.fn(() => Promise.resolve());
   const store = Object.assign(await createMemoryStoreOpener().open(), { checkFiles });
@@ -43,54 +46,57 @@ async function walked() {
   return { known, time, buffer, checkFiles };
 }
 
-function begin(known: KnownRecords, held: GroupKeyState): void {
-  known.beforeCommit({ hasKeyHash: (keyHash) => keyHash === held.keyHash }, [held]);
+function beginCommit(known: KnownRecords, keyState: GroupKeyState): void {
+  known.beforeCommit({ hasKeyHash: (keyHash) => keyHash === keyState.keyHash }, [keyState]);
 }
 
-function commit(known: KnownRecords, held: GroupKeyState): void {
-  begin(known, held);
-  known.onSynced([held]);
-  known.finishCommit([], [held]);
+function commit(known: KnownRecords, keyState: GroupKeyState): void {
+  beginCommit(known, keyState);
+  known.onSynced([keyState]);
+  known.finishCommit([], [keyState]);
 }
 
-/** As {@link walked}, with OLD as the record of KEY. */
-async function withRecord() {
-  const world = await walked();
-  commit(world.known, keyStateOf(undefined, OLD));
-  return world;
+/** Like {@link createLoaded}, with OLD as the record of KEY. */
+async function createWithRecord() {
+  const loaded = await createLoaded();
+  commit(loaded.known, keyStateOf(undefined, OLD));
+  return loaded;
 }
 
-/** What a write of KEY learns without a read. */
-function recalled(known: KnownRecords): Uint8Array | 'absent' | 'unknown' {
-  const held = keyStateOf();
-  return known.loadStoredFromIndex([held]).length === 0 ? (held.stored ?? 'absent') : 'unknown';
+/** Returns what a write learns about KEY without reading the disk. */
+function lookUpForWrite(known: KnownRecords): Uint8Array | 'absent' | 'unknown' {
+  const keyState = keyStateOf();
+  return known.loadStoredFromIndex([keyState]).length === 0
+    ? (keyState.stored ?? 'absent')
+    : 'unknown';
 }
 
-const countOf = ({ trees }: KnownRecords): number => trees.counts(partitionOf(KEY_HASH)).records;
+const countRecords = ({ trees }: KnownRecords): number =>
+  trees.counts(partitionOf(KEY_HASH)).records;
 
-describe('memory', () => {
-  test('knows a key from its commit to its removal, but tells no reader during a batch', async () => {
-    const { known, buffer } = await walked();
-    expect([recalled(known), known.isAbsent(KEY, KEY_HASH)]).toEqual(['absent', true]);
-    const held = keyStateOf(undefined, OLD);
-    begin(known, held);
+describe('KnownRecords', () => {
+  test('knows a key from its commit to its removal, and does not call it absent during its batch', async () => {
+    const { known, buffer } = await createLoaded();
+    expect([lookUpForWrite(known), known.isAbsent(KEY, KEY_HASH)]).toEqual(['absent', true]);
+    const keyState = keyStateOf(undefined, OLD);
+    beginCommit(known, keyState);
     expect([known.isAbsent(KEY, KEY_HASH), known.isAbsent(bytes('x'), 1 as KeyHash)]).toEqual([
       false,
       true,
     ]);
     expect(known.isUnchanged(KEY_HASH, known.changeSeq)).toBe(false);
-    commit(known, held);
-    expect([recalled(known), countOf(known)]).toEqual([headerOf(OLD), 1]);
+    commit(known, keyState);
+    expect([lookUpForWrite(known), countRecords(known)]).toEqual([headerOf(OLD), 1]);
     expect(known.isAbsent(KEY, KEY_HASH)).toBe(false);
-    expect(buffer.onWritten).toHaveBeenCalledWith([held]);
+    expect(buffer.onWritten).toHaveBeenCalledWith([keyState]);
     const { changeSeq } = known;
     known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
-    expect([recalled(known), countOf(known)]).toEqual(['absent', 0]);
+    expect([lookUpForWrite(known), countRecords(known)]).toEqual(['absent', 0]);
     expect(known.isUnchanged(KEY_HASH, changeSeq)).toBe(false);
   });
 
   test('gives a scan the header of a key, but not while the key is being written', async () => {
-    const { known } = await withRecord();
+    const { known } = await createWithRecord();
     const lookUp = () => {
       const lookup: HeaderLookup = { key: KEY, keyHash: KEY_HASH, isWanted: true, size: undefined };
       const header = Buffer.alloc(HEADER_BYTES);
@@ -98,30 +104,30 @@ describe('memory', () => {
       return lookup.size && header;
     };
     expect(lookUp()).toEqual(headerOf(OLD));
-    const held = keyStateOf(headerOf(OLD), NEW);
-    begin(known, held);
+    const keyState = keyStateOf(headerOf(OLD), NEW);
+    beginCommit(known, keyState);
     expect(lookUp()).toBeUndefined();
-    commit(known, held);
+    commit(known, keyState);
     expect(lookUp()).toEqual(headerOf(NEW));
   });
 
-  test('does not let a walk bring back a record that was removed meanwhile', async () => {
-    const { known } = await withRecord();
+  test('does not let an index load bring back a record that was removed meanwhile', async () => {
+    const { known } = await createWithRecord();
     known.reloadIndex();
-    expect(recalled(known)).toBe('unknown');
+    expect(lookUpForWrite(known)).toBe('unknown');
     known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
     known.index.setIfUnknown(KEY, OLD);
     expect(known.header(KEY, KEY_HASH)).toBeUndefined();
   });
 
-  test('keeps what a commit has only read', async () => {
-    const { known } = await walked();
+  test('indexes the records that a commit has only read', async () => {
+    const { known } = await createLoaded();
     known.finishCommit([keyStateOf(undefined, undefined, bytes('x')), keyStateOf(OLD)], []);
-    expect([recalled(known), known.index.size]).toEqual([headerOf(OLD), 1]);
+    expect([lookUpForWrite(known), known.index.size]).toEqual([headerOf(OLD), 1]);
   });
 
-  test('lists a new key until it is removed', async () => {
-    const { known } = await walked();
+  test('lists a new key among the sorted keys until it is removed', async () => {
+    const { known } = await createLoaded();
     await loadKeys(known, []);
     commit(known, keyStateOf(undefined, OLD));
     expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([Uint8Array.from(KEY)]);
@@ -130,19 +136,24 @@ describe('memory', () => {
   });
 
   test.each([
-    ['a round', KEY, PAXOS_FIELDS, true],
-    ['a plain write', KEY, {}, false],
-    ['an intent', KEY, intentFields(undefined), false],
-    ['a decision', decisionKey(KEY, at(1), false), PAXOS_FIELDS, false],
-  ])('keeps a written record only for a next round: %s', async (_, key, fields, isKept) => {
-    const { known } = await walked();
-    const held = keyStateOf(undefined, recordAt(1, fields, key), key);
-    commit(known, held);
-    expect(known.record(key, held.keyHash)).toEqual(isKept ? held.winner : undefined);
+    { rule: 'caches the record of a Paxos round', key: KEY, fields: PAXOS_FIELDS, isKept: true },
+    { rule: 'does not cache a plain write', key: KEY, fields: {}, isKept: false },
+    { rule: 'does not cache an intent', key: KEY, fields: intentFields(undefined), isKept: false },
+    {
+      rule: 'does not cache a decision',
+      key: decisionKey(KEY, at(1), false),
+      fields: PAXOS_FIELDS,
+      isKept: false,
+    },
+  ])('$rule when it is written', async ({ key, fields, isKept }) => {
+    const { known } = await createLoaded();
+    const keyState = keyStateOf(undefined, recordAt(1, fields, key), key);
+    commit(known, keyState);
+    expect(known.record(key, keyState.keyHash)).toEqual(isKept ? keyState.winner : undefined);
   });
 
-  test('learns a record that was read, and keeps its successor', async () => {
-    const { known } = await walked();
+  test('caches a record that was read only once, and caches the record that replaces it', async () => {
+    const { known } = await createLoaded();
     known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
     const first = known.record(KEY, KEY_HASH);
     known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
@@ -151,38 +162,48 @@ describe('memory', () => {
     expect(known.record(KEY, KEY_HASH)).toEqual(NEW);
   });
 
-  test('learns nothing from a read that a commit has overtaken', async () => {
-    const { known } = await walked();
+  test('caches nothing from a read that a commit has overtaken', async () => {
+    const { known } = await createLoaded();
     const { changeSeq } = known;
     commit(known, keyStateOf(undefined, OLD));
     known.invalidate(KEY, KEY_HASH);
     known.cacheRead(KEY, KEY_HASH, OLD, changeSeq);
-    expect(recalled(known)).toBe('unknown');
+    expect(lookUpForWrite(known)).toBe('unknown');
   });
 
   test.each([
-    ['its header', OLD, headerOf(OLD), true],
-    ['another header', OLD, headerOf(NEW), false],
-    ['a whole record', OLD, OLD, false],
-    ['a header of an unknown key', undefined, headerOf(OLD), false],
-    ['one that expires', recordAt(1, { expiresAtMs: 9 }), undefined, false],
-  ])('vouches for a record only by its present header: %s', async (_, record, header, isOnDisk) => {
-    const { known } = await walked();
+    { given: 'the stored header', record: OLD, header: headerOf(OLD), isOnDisk: true },
+    { given: 'another header', record: OLD, header: headerOf(NEW), isOnDisk: false },
+    { given: 'a whole record', record: OLD, header: OLD, isOnDisk: false },
+    {
+      given: 'the header of an absent key',
+      record: undefined,
+      header: headerOf(OLD),
+      isOnDisk: false,
+    },
+    {
+      given: 'the header of a record that expires',
+      record: recordAt(1, { expiresAtMs: 9 }),
+      header: undefined,
+      isOnDisk: false,
+    },
+  ])('reports isOnDisk as $isOnDisk for $given', async ({ record, header, isOnDisk }) => {
+    const { known } = await createLoaded();
     if (record) commit(known, keyStateOf(undefined, record));
     expect(known.isOnDisk(KEY, header ?? headerOf(record))).toBe(isOnDisk);
   });
 
-  test('counts the bytes that records have given back', async () => {
-    const { known } = await walked();
+  test('counts the net bytes by which records have shrunk or been removed', async () => {
+    const { known } = await createLoaded();
     const large = recordAt(1, { value: new Uint8Array(10_000) });
     const released = [];
-    for (const held of [
+    for (const keyState of [
       keyStateOf(large, NEW),
       keyStateOf(NEW, large),
       { ...keyStateOf(headerOf(large), NEW, bytes('x')), storedBytes: 3_000 },
       keyStateOf(undefined, large, bytes('y')),
     ]) {
-      commit(known, held);
+      commit(known, keyState);
       released.push(known.releasedBytes);
     }
     const [all, some] = [large.length - NEW.length, 3_000 - NEW.length];
@@ -192,7 +213,7 @@ describe('memory', () => {
   });
 
   test('lists a key with an intent until a commit, a repair or a removal ends that', async () => {
-    const { known } = await walked();
+    const { known } = await createLoaded();
     const open = recordAt(1, intentFields(undefined));
     for (const end of [
       () => commit(known, keyStateOf(open, NEW)),
@@ -207,42 +228,65 @@ describe('memory', () => {
   });
 });
 
+// One store read may take 1,000 bytes, so it ends with the third record of 400 bytes.
 test.each([
-  ['ab', 0, 2],
-  ['abcde', 0, 3],
-  ['abcde', 1, 4],
-  ['xyabcd', 0, 5],
-  ['xaxbx', 0, 5],
-  ['fafab', 0, 3],
-])('a read of the keys %s from %i on has room up to %i', async (names, start, end) => {
-  const { known } = await walked();
-  // The keys a to e have records of 400 bytes, f may have any, and x and y have none.
-  for (const name of 'abcde') known.index.set(bytes(name), OLD, 399);
-  known.index.markUnindexed(bytes('f'));
-  const items = names.split('').map((name) => ({ key: bytes(name) }));
-  expect(known.findReadEnd(items, start, items.length)).toBe(end);
-  known.reloadIndex();
-  expect(known.findReadEnd(items, start, items.length)).toBe(start + 1);
-});
+  { names: 'ab', start: 0, end: 2 },
+  { names: 'abcde', start: 0, end: 3 },
+  { names: 'abcde', start: 1, end: 4 },
+  { names: 'xyabcd', start: 0, end: 5 },
+  { names: 'xaxbx', start: 0, end: 5 },
+  { names: 'fafab', start: 0, end: 3 },
+])(
+  'a store read of the keys $names from index $start ends before index $end',
+  async ({ names, start, end }) => {
+    const { known } = await createLoaded();
+    // The keys a to e have records of 400 bytes, f may have any, and x and y have none.
+    for (const name of 'abcde') known.index.set(bytes(name), OLD, 399);
+    known.index.markUnindexed(bytes('f'));
+    const items = names.split('').map((name) => ({ key: bytes(name) }));
+    expect(known.findReadEnd(items, start, items.length)).toBe(end);
+    // While the index loads, any record may be of the largest size.
+    known.reloadIndex();
+    expect(known.findReadEnd(items, start, items.length)).toBe(start + 1);
+  },
+);
 
 describe('a read', () => {
   const damaged = recordAt(1, {}, bytes('another key'));
 
   test.each([
-    ['the record', OLD, true, false],
-    ['a damaged record', damaged, false, false],
-    ['another record', NEW, false, true],
-    ['nothing', undefined, false, true],
-  ])('that finds %s is confirmed only if memory agrees', async (_, found, isSound, isHidden) => {
-    const { known, checkFiles } = await withRecord();
-    expect(known.verifyRead(KEY, KEY_HASH, found, known.changeSeq)).toBe(isSound);
-    expect([known.corrupt.size, known.corrupt.isHidden(KEY)]).toEqual([Number(!isSound), isHidden]);
-    expect(recalled(known)).toEqual(isSound ? headerOf(OLD) : 'unknown');
+    { rule: 'the indexed record is trusted', found: OLD, isTrusted: true, isHidden: false },
+    {
+      rule: 'a wrong checksum marks the key as corrupt',
+      found: damaged,
+      isTrusted: false,
+      isHidden: false,
+    },
+    {
+      rule: 'another record shows that damage hides the right one',
+      found: NEW,
+      isTrusted: false,
+      isHidden: true,
+    },
+    {
+      rule: 'nothing shows that damage hides the record',
+      found: undefined,
+      isTrusted: false,
+      isHidden: true,
+    },
+  ])('that finds $rule', async ({ found, isTrusted, isHidden }) => {
+    const { known, checkFiles } = await createWithRecord();
+    expect(known.verifyRead(KEY, KEY_HASH, found, known.changeSeq)).toBe(isTrusted);
+    expect([known.corrupt.size, known.corrupt.isHidden(KEY)]).toEqual([
+      Number(!isTrusted),
+      isHidden,
+    ]);
+    expect(lookUpForWrite(known)).toEqual(isTrusted ? headerOf(OLD) : 'unknown');
     expect(checkFiles).toHaveBeenCalledTimes(Number(isHidden));
   });
 
   test('that a removal or a commit may have overtaken shows no damage', async () => {
-    const { known } = await withRecord();
+    const { known } = await createWithRecord();
     const { changeSeq } = known;
     known.isRemoving = true;
     expect(known.verifyRead(KEY, KEY_HASH, undefined, changeSeq)).toBe(true);
@@ -252,46 +296,52 @@ describe('a read', () => {
   });
 });
 
-describe('when the disk may have changed', () => {
+describe('when the disk may have changed,', () => {
   const lock = { ...PAXOS_FIELDS, value: bytes('{"holder":"a"}'), changed: at(1) };
   const EVENTS = {
-    lost(known: KnownRecords): void {
-      begin(known, keyStateOf(OLD, NEW));
+    onCommitFailed(known: KnownRecords): void {
+      beginCommit(known, keyStateOf(OLD, NEW));
       known.onCommitFailed([keyStateOf(OLD, NEW)]);
     },
-    repaired: (known: KnownRecords) => known.onRepaired(KEY, KEY_HASH),
+    onRepaired: (known: KnownRecords) => known.onRepaired(KEY, KEY_HASH),
     clear: (known: KnownRecords) => known.clear(),
-    walk: (known: KnownRecords) => known.reloadIndex(),
+    reloadIndex: (known: KnownRecords) => known.reloadIndex(),
     rebuild: (known: KnownRecords) => known.rebuild(),
   };
 
   test.each([
-    ['lost', 'any key', true],
-    ['repaired', 'one key', true],
-    ['clear', 'any key', false],
-    ['walk', 'any key', true],
-    ['rebuild', 'any key', false],
-  ] as const)('by %s, memory distrusts what it knew of %s', async (event, scope, keepsTrees) => {
-    const { known } = await withRecord();
-    const { changeSeq } = known;
-    await loadKeys(known, [KEY]);
-    EVENTS[event](known);
-    expect([recalled(known), known.isUnchanged(KEY_HASH, changeSeq)]).toEqual(['unknown', false]);
-    expect(known.isUnchanged((KEY_HASH + 1) as KeyHash, changeSeq)).toBe(scope === 'one key');
-    expect(known.sortedKeys.read(ALL_KEYS, 1) === undefined).toBe(scope === 'any key');
-    expect(known.trees.ready).toBe(keepsTrees);
-    // After a failed commit, not even new reads are trusted until the store is opened again.
-    expect(known.isUnchanged(KEY_HASH, known.changeSeq)).toBe(event !== 'clear');
-  });
+    { event: 'onCommitFailed', scope: 'any key', keepsTrees: true },
+    { event: 'onRepaired', scope: 'one key', keepsTrees: true },
+    { event: 'clear', scope: 'any key', keepsTrees: false },
+    { event: 'reloadIndex', scope: 'any key', keepsTrees: true },
+    { event: 'rebuild', scope: 'any key', keepsTrees: false },
+  ] as const)(
+    '$event invalidates what was known about $scope',
+    async ({ event, scope, keepsTrees }) => {
+      const { known } = await createWithRecord();
+      const { changeSeq } = known;
+      await loadKeys(known, [KEY]);
+      EVENTS[event](known);
+      expect([lookUpForWrite(known), known.isUnchanged(KEY_HASH, changeSeq)]).toEqual([
+        'unknown',
+        false,
+      ]);
+      expect(known.isUnchanged((KEY_HASH + 1) as KeyHash, changeSeq)).toBe(scope === 'one key');
+      expect(known.sortedKeys.read(ALL_KEYS, 1) === undefined).toBe(scope === 'any key');
+      expect(known.trees.ready).toBe(keepsTrees);
+      // After `clear`, not even new reads are trusted until the store is reopened.
+      expect(known.isUnchanged(KEY_HASH, known.changeSeq)).toBe(event !== 'clear');
+    },
+  );
 
   test.each([
-    ['lost', undefined],
-    ['repaired', undefined],
-    ['clear', undefined],
-    ['rebuild', undefined],
-    ['walk', 50],
-  ] as const)('by %s, a lock is %s ms old', async (event, ageMs) => {
-    const { known, time } = await walked();
+    { event: 'onCommitFailed', effect: 'forgets', ageMs: undefined },
+    { event: 'onRepaired', effect: 'forgets', ageMs: undefined },
+    { event: 'clear', effect: 'forgets', ageMs: undefined },
+    { event: 'rebuild', effect: 'forgets', ageMs: undefined },
+    { event: 'reloadIndex', effect: 'keeps', ageMs: 50 },
+  ] as const)('$event $effect the age of a lock', async ({ event, ageMs }) => {
+    const { known, time } = await createLoaded();
     commit(known, keyStateOf(undefined, recordAt(1, lock)));
     await time.advance(50);
     EVENTS[event](known);
@@ -300,29 +350,29 @@ describe('when the disk may have changed', () => {
     expect(again.lockAgeMs).toBe(ageMs);
   });
 
-  test('a repaired record is looked at again when a horizon may drop it', async () => {
-    const { known } = await withRecord();
-    const note = vi.spyOn(known.trees.dropTimes(partitionOf(KEY_HASH)), 'track');
+  test('a repaired record gets a drop time for tombstone GC', async () => {
+    const { known } = await createWithRecord();
+    const track = vi.spyOn(known.trees.dropTimes(partitionOf(KEY_HASH)), 'track');
     for (const record of [undefined, NEW]) known.onRepaired(KEY, KEY_HASH, record);
-    expect(note.mock.calls.map(([, record]) => record)).toEqual([NEW]);
+    expect(track.mock.calls.map(([, record]) => record)).toEqual([NEW]);
   });
 
-  test('snapshots and watches are told, and damage is looked for anew', async () => {
-    const { known, buffer } = await withRecord();
+  test('snapshots and watches are notified, and the corrupt keys are forgotten', async () => {
+    const { known, buffer } = await createWithRecord();
     const releaseAll = vi.fn();
     known.snapshots = { releaseAll } as unknown as Snapshots;
-    EVENTS.lost(known);
-    for (const event of [EVENTS.repaired, EVENTS.clear]) {
+    EVENTS.onCommitFailed(known);
+    for (const event of [EVENTS.onRepaired, EVENTS.clear]) {
       known.markCorrupt(KEY, KEY_HASH);
       event(known);
       expect(known.corrupt.size).toBe(0);
     }
-    for (const told of [releaseAll, buffer.onRepaired, buffer.endEpoch])
-      expect(told).toHaveBeenCalledOnce();
+    for (const callback of [releaseAll, buffer.onRepaired, buffer.endEpoch])
+      expect(callback).toHaveBeenCalledOnce();
   });
 });
 
-test('a change of a key outdates earlier reads of it, and of no neighbour', () => {
+test('a change of a key outdates the earlier reads of that key, but not those of keys with a nearby hash', () => {
   const times = new ChangeTimes();
   const hashes = [0xffff_fffe, 0xffff_fffd, 0];
   const before = times.now;
@@ -337,14 +387,14 @@ test('a change of a key outdates earlier reads of it, and of no neighbour', () =
 
 describe('the header that a read of the store expects', () => {
   test('is that of the stored record, except while a batch replaces it', async () => {
-    const { known } = await withRecord();
+    const { known } = await createWithRecord();
     expect(known.expectedHeader(recordKey(KEY))).toEqual(Uint8Array.from(headerOf(OLD)));
-    begin(known, keyStateOf(OLD, NEW));
+    beginCommit(known, keyStateOf(OLD, NEW));
     expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();
   });
 
-  test('is unknown for entries that are not records, and for keys that the index left out', async () => {
-    const { known } = await withRecord();
+  test('is unknown for entries that are not records, and for unindexed keys', async () => {
+    const { known } = await createWithRecord();
     expect(known.expectedHeader(Uint8Array.of(1, ...KEY))).toBeUndefined();
     known.invalidate(KEY, KEY_HASH);
     expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();

@@ -47,7 +47,7 @@ function keysOf(page: ReplicaPage): string[] {
   return page.entries.map((entry) => Buffer.from(entry.key).toString());
 }
 
-async function pageOf({ replica, time }: TestReplica, choices: Partial<ReplicaScan> = {}) {
+async function scanPage({ replica, time }: TestReplica, choices: Partial<ReplicaScan> = {}) {
   const answer = replica.scan(scanOf(choices), Number.POSITIVE_INFINITY);
   await time.runReady();
   const page = await answer;
@@ -55,7 +55,7 @@ async function pageOf({ replica, time }: TestReplica, choices: Partial<ReplicaSc
   return page;
 }
 
-async function filled(keys: readonly string[]): Promise<TestReplica> {
+async function openWithKeys(keys: readonly string[]): Promise<TestReplica> {
   const node = await openTestReplica(createMemoryStoreOpener());
   for (const key of keys) node.replica.apply(applyCall(bytes(key), recordOf(bytes(key), 1)), 0);
   await node.time.runReady();
@@ -86,6 +86,7 @@ describe('the request validation of a replica', () => {
 
   test('refuses a write too far ahead, accepts the same record as a copy, and keeps its clock', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
+    // A replica accepts writes that are up to three times the maximum drift ahead.
     const farMs = 3 * MAX_DRIFT_MS + 1;
     const record = recordOf(KEY, farMs);
     expect(await applyOne(node, KEY, record)).toMatchObject({
@@ -149,7 +150,7 @@ describe('reads of a replica', () => {
     expect(await readOne(node, bytes('none'))).toEqual({ kind: 'absent' });
   });
 
-  test('of one turn share one read of the store, and those past their deadline are not read', async () => {
+  test('that arrive in one event loop turn share one store read, and those past their deadline are not read', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
@@ -181,11 +182,11 @@ describe('reads of a replica', () => {
     });
   });
 
-  test('never return an older record while memory does not know of a batch on disk', async () => {
+  test('never return an older record while a batch is on disk but not yet reported as synced', async () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
-    const tell = closeGate(disk, 'commitResultGate');
+    const reportCommit = closeGate(disk, 'commitResultGate');
     const write = applyCall(KEY, recordOf(KEY, 2));
     node.replica.apply(write, 0);
     await node.time.runReady();
@@ -193,7 +194,7 @@ describe('reads of a replica', () => {
     const newer = Uint8Array.from(headerOf(recordOf(KEY, 2)));
     expect(await readOne(node, KEY)).toMatchObject({ header: newer });
     expect(await readOne(node, KEY, 'header')).toMatchObject({ header: newer });
-    tell();
+    reportCommit();
     await node.time.runReady();
     expect(write.answers).toEqual([{ kind: 'applied' }]);
   });
@@ -211,24 +212,24 @@ describe('reads of a replica', () => {
 
 describe('scans of a replica', () => {
   test('return whole records or headers, as requested for each partition, and skip other partitions', async () => {
-    const node = await filled(['a', 'b', 'c']);
+    const node = await openWithKeys(['a', 'b', 'c']);
     const [a, b] = ['a', 'b'].map((key) => partitionOf(hashKey(bytes(key), false))) as [
       number,
       number,
     ];
-    const page = await pageOf(node, { partitions: bitmapOf(a, b), whole: bitmapOf(b) });
+    const page = await scanPage(node, { partitions: bitmapOf(a, b), whole: bitmapOf(b) });
     expect(keysOf(page)).toEqual(['a', 'b']);
     expect(page.entries.map((entry) => entry.record.length > HEADER_BYTES)).toEqual([false, true]);
     expect(page.scannedTo).toBeUndefined();
   });
 
   test('return the expiry with the header', async () => {
-    const node = await filled(['a']);
+    const node = await openWithKeys(['a']);
     const expiresAtMs = START_WALL_MS + 5_000;
     const version = versionOf(recordOf(bytes('b'), 1));
     const fields = { version, tombstone: false, expiresAtMs, value: bytes('v') };
     await applyOne(node, bytes('b'), encodeRecord(bytes('b'), fields));
-    const page = await pageOf(node, { whole: new Uint8Array(32) });
+    const page = await scanPage(node, { whole: new Uint8Array(32) });
     expect(page.entries.map(({ record }) => [record.length, expiryOf(record)])).toEqual([
       [HEADER_BYTES, undefined],
       [HEADER_BYTES + 6, expiresAtMs],
@@ -236,21 +237,21 @@ describe('scans of a replica', () => {
   });
 
   test('stop at the limit of keys or bytes, but always make progress', async () => {
-    const node = await filled(['a', 'b', 'c', 'd']);
-    const page = await pageOf(node, { limit: 2 });
+    const node = await openWithKeys(['a', 'b', 'c', 'd']);
+    const page = await scanPage(node, { limit: 2 });
     expect(keysOf(page)).toEqual(['a', 'b']);
     expect(page.scannedTo).toEqual(Uint8Array.from(bytes('b')));
-    const small = await pageOf(node, { maxBytes: 1, reverse: true });
+    const small = await scanPage(node, { maxBytes: 1, reverse: true });
     expect(keysOf(small)).toEqual(['d']);
     expect(small.scannedTo).toEqual(Uint8Array.from(bytes('d')));
   });
 
-  test('return on request a digest, which is that of the page that they would return', async () => {
-    const node = await filled(['a', 'b', 'c', 'd']);
+  test('return on request the digest of the page instead of its entries', async () => {
+    const node = await openWithKeys(['a', 'b', 'c', 'd']);
     for (const choices of [{}, { limit: 2 }, { maxBytes: 1 }, { reverse: true, limit: 3 }]) {
-      const { entries, ...rest } = await pageOf(node, choices);
+      const { entries, ...rest } = await scanPage(node, choices);
       const digest = computePageDigest(entries);
-      expect(await pageOf(node, { ...choices, asDigest: true })).toEqual({
+      expect(await scanPage(node, { ...choices, asDigest: true })).toEqual({
         ...rest,
         entries: [],
         digest,
@@ -259,20 +260,21 @@ describe('scans of a replica', () => {
   });
 
   test('stop after a bounded amount of work if they find nothing', async () => {
-    const node = await filled(
+    const node = await openWithKeys(
       Array.from({ length: 1_100 }, (_, i) => `key/${String(i).padStart(6, '0')}`),
     );
     const none = new Uint8Array(32);
-    const page = await pageOf(node, { partitions: none, limit: 1 });
+    const page = await scanPage(node, { partitions: none, limit: 1 });
     expect(page.entries).toEqual([]);
+    // A page examines at most 1,024 keys, plus 4 for each entry that it may have.
     expect(page.scannedTo).toEqual(Uint8Array.from(bytes('key/001027')));
-    const rest = await pageOf(node, { partitions: none, limit: 1, gte: bytes('key/001028') });
+    const rest = await scanPage(node, { partitions: none, limit: 1, gte: bytes('key/001028') });
     expect(rest.scannedTo).toBeUndefined();
   });
 
   test('return every key of the range once, in order, page by page, in both directions', async () => {
     const names = Array.from({ length: 60 }, (_, i) => `${i % 7}/${i}`).sort();
-    const node = await filled(names);
+    const node = await openWithKeys(names);
     await fc.assert(
       fc.asyncProperty(
         fc.nat(61),
@@ -290,7 +292,7 @@ describe('scans of a replica', () => {
           if (reverse) expected.reverse();
           const found: string[] = [];
           for (;;) {
-            const page = await pageOf(node, { gte, lt, reverse, limit, maxBytes });
+            const page = await scanPage(node, { gte, lt, reverse, limit, maxBytes });
             expect(page.entries.length).toBeLessThanOrEqual(limit);
             found.push(...keysOf(page));
             if (page.scannedTo === undefined) break;
@@ -313,7 +315,7 @@ describe('scans of a replica', () => {
       .batch()
       .put(recordKey(bytes('b')), damaged)
       .commit({ sync: true });
-    const page = await pageOf(node);
+    const page = await scanPage(node);
     expect(keysOf(page)).toEqual(['a', 'c']);
     expect(page.corrupt.map((key) => Buffer.from(key).toString())).toEqual(['b']);
   });
@@ -322,27 +324,27 @@ describe('scans of a replica', () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     for (const key of ['a', 'b', 'c']) await applyOne(node, bytes(key), recordOf(bytes(key), 1));
-    const spoil = (record: Uint8Array): Promise<void> =>
+    const overwriteB = (record: Uint8Array): Promise<void> =>
       disk.store
         .batch()
         .put(recordKey(bytes('b')), record)
         .commit({ sync: true });
-    const intact = await pageOf(node, { asDigest: true });
-    await spoil(Buffer.alloc(40, 1));
+    const intact = await scanPage(node, { asDigest: true });
+    await overwriteB(Buffer.alloc(40, 1));
     // Until the value is read, the index answers with what was written.
-    expect(await pageOf(node, { asDigest: true })).toEqual(intact);
-    expect((await pageOf(node)).corrupt).toHaveLength(1);
-    expect((await pageOf(node, { asDigest: true })).corrupt).toHaveLength(1);
+    expect(await scanPage(node, { asDigest: true })).toEqual(intact);
+    expect((await scanPage(node)).corrupt).toHaveLength(1);
+    expect((await scanPage(node, { asDigest: true })).corrupt).toHaveLength(1);
     // The disk returns the record again, but it does not count until it has been repaired.
-    await spoil(recordOf(bytes('b'), 1));
-    const page = await pageOf(node, { asDigest: true });
+    await overwriteB(recordOf(bytes('b'), 1));
+    const page = await scanPage(node, { asDigest: true });
     expect(keysOf(page)).toEqual(['a', 'c']);
     expect(page.corrupt.map((key) => Buffer.from(key).toString())).toEqual(['b']);
     expect(page.digest).toBeUndefined();
   });
 
   test('are refused past their deadline, or with a partition set of the wrong size', async () => {
-    const node = await filled(['a']);
+    const node = await openWithKeys(['a']);
     expect(await node.replica.scan(scanOf(), 0)).toMatchObject({ code: 'TIMED_OUT' });
     const bad = scanOf({ whole: new Uint8Array(31) });
     expect(await node.replica.scan(bad, Infinity)).toMatchObject({ code: 'INVALID_ARGUMENT' });
@@ -395,7 +397,7 @@ describe('a replica', () => {
     await closeReplica(again);
   });
 
-  test('on LevelDB and in real time has its records after a restart', async () => {
+  test('keeps its records across a restart, on LevelDB and in real time', async () => {
     const folder = tempFolder();
     const open = () =>
       openLocalReplica({
@@ -405,6 +407,7 @@ describe('a replica', () => {
         timers: systemTimers,
         random: systemRandom,
       });
+    // The first 100 keys are written twice, in one batch, so only 400 writes are applied.
     const keys = Array.from({ length: 500 }, (_, i) => bytes(`key/${i % 400}`));
     const first = await open();
     const answers = await Promise.all(

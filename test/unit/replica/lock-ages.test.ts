@@ -20,7 +20,7 @@ const KEY = bytes('lock/jobs');
 const LOCK = '{"holder":"a","ttlMs":1000}';
 
 /** The record that a round stores at `atMs` after the start of the virtual wall clock. */
-function stored(key: Uint8Array, atMs: number, changed?: Version, value = LOCK): Uint8Array {
+function paxosRecord(key: Uint8Array, atMs: number, changed?: Version, value = LOCK): Uint8Array {
   return encodeRecord(key, {
     version: { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 2, writerLo: 2 },
     tombstone: value === '',
@@ -31,7 +31,7 @@ function stored(key: Uint8Array, atMs: number, changed?: Version, value = LOCK):
 }
 
 describe('the age of a lock', () => {
-  test('is never higher than the time since its last change arrived, whatever is forgotten', async () => {
+  test('is never higher than the time since its last change arrived, despite evictions and restarts', async () => {
     const step = fc.record({
       what: fc.oneof(
         { arbitrary: fc.constantFrom('change', 'again', 'read'), weight: 9 },
@@ -44,29 +44,35 @@ describe('the age of a lock', () => {
       fc.asyncProperty(fc.array(step, { minLength: 40, maxLength: 60 }), async (steps) => {
         const time = createVirtualTime();
         const nowMs = () => time.clock.monotonicMs();
+        // Only two of the four locks can be tracked at a time.
         let ages = new LockAges(time.clock, 2);
         /** The record on disk, and when its last change arrived. */
-        const disk = new Map<number, { record: Uint8Array; changed: Version; cameMs: number }>();
+        const disk = new Map<
+          number,
+          { record: Uint8Array; changed: Version; arrivedAtMs: number }
+        >();
         let version = 0;
         for (const { what, at, afterMs } of steps) {
           await time.advance(afterMs);
           const key = bytes(`lock/${at}`);
-          const held = disk.get(at);
+          const onDisk = disk.get(at);
           if (what === 'restart') ages = new LockAges(time.clock, 2);
-          if (what === 'read' && held !== undefined) ages.onRead(key, held.record);
+          if (what === 'read' && onDisk !== undefined) ages.onRead(key, onDisk.record);
           if (what === 'delete') {
             disk.delete(at);
-            expect(ages.onStored(key, stored(key, ++version, undefined, ''))).toBeUndefined();
+            expect(ages.onStored(key, paxosRecord(key, ++version, undefined, ''))).toBeUndefined();
           }
           if (what === 'change') {
-            const record = stored(key, ++version);
-            disk.set(at, { record, changed: versionOf(record), cameMs: nowMs() });
+            const record = paxosRecord(key, ++version);
+            disk.set(at, { record, changed: versionOf(record), arrivedAtMs: nowMs() });
             expect(ages.onStored(key, record)).toBeUndefined();
           }
-          if (what === 'again' && held !== undefined) {
-            const record = stored(key, ++version, held.changed);
-            disk.set(at, { ...held, record });
-            expect(ages.onStored(key, record) ?? 0).toBeLessThanOrEqual(nowMs() - held.cameMs);
+          if (what === 'again' && onDisk !== undefined) {
+            const record = paxosRecord(key, ++version, onDisk.changed);
+            disk.set(at, { ...onDisk, record });
+            expect(ages.onStored(key, record) ?? 0).toBeLessThanOrEqual(
+              nowMs() - onDisk.arrivedAtMs,
+            );
           }
         }
       }),
@@ -78,10 +84,10 @@ describe('the age of a lock', () => {
     const opener = createMemoryStoreOpener();
     const first = await openTestReplica(opener);
     const { time } = first;
-    const taken = stored(KEY, 0);
+    const taken = paxosRecord(KEY, 0);
     expect(await applyOne(first, KEY, taken, { source: 'accept' })).toEqual({ kind: 'applied' });
     await time.advance(700);
-    const again = stored(KEY, 700, versionOf(taken));
+    const again = paxosRecord(KEY, 700, versionOf(taken));
     expect(await applyOne(first, KEY, again, { source: 'accept' })).toEqual({
       kind: 'applied',
       lockAgeMs: 700,
@@ -91,7 +97,7 @@ describe('the age of a lock', () => {
     await time.advance(300);
     const ballot = encodeVersion({ ...versionOf(again), wallMs: START_WALL_MS + 1_000 });
     expect(await prepareOne(next, KEY, ballot)).toMatchObject({ kind: 'promised' });
-    const third = stored(KEY, 1_000, versionOf(taken));
+    const third = paxosRecord(KEY, 1_000, versionOf(taken));
     expect(await applyOne(next, KEY, third, { source: 'accept' })).toEqual({
       kind: 'applied',
       lockAgeMs: 300,
@@ -100,10 +106,10 @@ describe('the age of a lock', () => {
 
   test('is returned for locks only', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
-    const value = stored(KEY, 0, undefined, 'a value');
+    const value = paxosRecord(KEY, 0, undefined, 'a value');
     await applyOne(node, KEY, value, { source: 'accept' });
     await node.time.advance(100);
-    const again = stored(KEY, 100, versionOf(value), 'a value');
+    const again = paxosRecord(KEY, 100, versionOf(value), 'a value');
     expect(await applyOne(node, KEY, again, { source: 'accept' })).toEqual({ kind: 'applied' });
     const plain = recordOf(KEY, 200, LOCK);
     expect(await applyOne(node, KEY, plain)).toEqual({ kind: 'applied' });

@@ -1,3 +1,10 @@
+// Corrupts blocks of a real LevelDB store, and checks what a start recovers. The store is either
+// kept, with the lost entries replaced, or *set aside*, so that the node is rebuilt from the
+// others.
+//
+// Each key is stored twice: with its record, and in the segment index. Either copy can name a key
+// whose other copy is lost.
+
 import { readFile, writeFile } from 'node:fs/promises';
 import { beforeEach, describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -23,17 +30,17 @@ import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 
-/** Long, so that few share a block. */
+/** The keys are long, so that few of them share a block. */
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
 const KEY = KEYS[30] as Buffer;
-const entryOf = (key: Uint8Array) => layout.segmentEntryKey(hashKey(key, false), key);
-const ENTRIES = KEYS.map(entryOf).sort((a, b) => a.compare(b));
+const indexEntryOf = (key: Uint8Array) => layout.segmentEntryKey(hashKey(key, false), key);
+const ENTRIES = KEYS.map(indexEntryOf).sort((a, b) => a.compare(b));
 const ENTRY = ENTRIES[30] as Buffer;
 
-/** Odd rounds can be compressed, so that there are blocks of both kinds. */
-function recordOf(key: Uint8Array, round: number): Buffer {
-  const value = round % 2 === 1 ? Buffer.alloc(200) : seededRandom(hash32(key)).bytes(200);
-  const version = { ...readVersion(Buffer.alloc(16), 0), wallMs: round };
+/** Builds the record of the nth write. Those of odd writes are compressible, unlike the others. */
+function recordOf(key: Uint8Array, nth: number): Buffer {
+  const value = nth % 2 === 1 ? Buffer.alloc(200) : seededRandom(hash32(key)).bytes(200);
+  const version = { ...readVersion(Buffer.alloc(16), 0), wallMs: nth };
   return Buffer.from(encodeRecord(key, { version, tombstone: false, value }));
 }
 
@@ -57,8 +64,8 @@ function open(isAlone: boolean) {
   });
 }
 
-/** Writes a table of its own. */
-async function write(fill: (batch: StoreBatch) => void): Promise<void> {
+/** Writes a batch to a table of its own. Reopening the store turns the log into that table. */
+async function writeTable(fill: (batch: StoreBatch) => void): Promise<void> {
   const store = await openLevelStore(folder);
   const batch = store.batch();
   fill(batch);
@@ -67,8 +74,11 @@ async function write(fill: (batch: StoreBatch) => void): Promise<void> {
   await (await openLevelStore(folder)).close();
 }
 
-/** Damages the blocks of these entries, and opens the folder. */
-async function openWithout(keys: Uint8Array[], { isAlone = false, bytes = Infinity } = {}) {
+/**
+ * Damages `bytes` bytes in the blocks of these entries, opens the folder, and counts the entries
+ * that it has. `isAlone` means that no other node relies on this one.
+ */
+async function corruptAndOpen(keys: Uint8Array[], { isAlone = false, bytes = Infinity } = {}) {
   for (const key of keys) {
     const { path, block } = await newestBlockOf(folder, key);
     spoil(path, block, Math.min(bytes, block.length));
@@ -84,7 +94,7 @@ async function openWithout(keys: Uint8Array[], { isAlone = false, bytes = Infini
   };
 }
 
-const KEPT = { isSetAside: false, records: 60, entries: 60 };
+const KEPT = { isSetAside: false, records: KEYS.length, entries: KEYS.length };
 const SET_ASIDE = { isSetAside: true, records: 0, entries: 0 };
 
 beforeEach(async () => {
@@ -92,89 +102,98 @@ beforeEach(async () => {
   const { store } = await open(true);
   const batch = store.batch();
   for (const key of KEYS)
-    batch.put(layout.recordKey(key), recordOf(key, 1)).put(entryOf(key), layout.PRESENT);
+    batch.put(layout.recordKey(key), recordOf(key, 1)).put(indexEntryOf(key), layout.PRESENT);
   await batch.commit({ sync: true });
   await store.close();
   await (await openLevelStore(folder)).close();
 });
 
-test('lost entries of the index of segments are written again', async () => {
-  expect(await openWithout([ENTRY])).toEqual(KEPT);
+test('lost entries of the segment index are written again', async () => {
+  expect(await corruptAndOpen([ENTRY])).toEqual(KEPT);
 });
 
 test('a record whose deletion is lost does not come back', async () => {
-  await write((batch) => KEYS.forEach((key) => batch.del(layout.recordKey(key)).del(entryOf(key))));
-  expect(await openWithout([layout.recordKey(KEY)])).toEqual({ ...KEPT, records: 0, entries: 0 });
+  await writeTable((batch) =>
+    KEYS.forEach((key) => batch.del(layout.recordKey(key)).del(indexEntryOf(key))),
+  );
+  expect(await corruptAndOpen([layout.recordKey(KEY)])).toEqual({
+    ...KEPT,
+    records: 0,
+    entries: 0,
+  });
 });
 
-test('bad blocks among both the records and the index cost the store', async () => {
-  expect(await openWithout([layout.recordKey(KEY), ENTRY])).toEqual(SET_ASIDE);
+test('the store is set aside if both the records and the segment index have bad blocks', async () => {
+  expect(await corruptAndOpen([layout.recordKey(KEY), ENTRY])).toEqual(SET_ASIDE);
 });
 
-test('one wrong byte in each of them does not, because it is corrected', async () => {
-  expect(await openWithout([layout.recordKey(KEY), ENTRY], { bytes: 1 })).toEqual(KEPT);
+test('the store is kept if each of those blocks has only one wrong byte', async () => {
+  expect(await corruptAndOpen([layout.recordKey(KEY), ENTRY], { bytes: 1 })).toEqual(KEPT);
 });
 
 describe('a block with both copies of a key', () => {
   const key = Buffer.from('small');
 
   beforeEach(() =>
-    write((batch) =>
-      batch.put(layout.recordKey(key), recordOf(key, 1)).put(entryOf(key), layout.PRESENT),
+    writeTable((batch) =>
+      batch.put(layout.recordKey(key), recordOf(key, 1)).put(indexEntryOf(key), layout.PRESENT),
     ),
   );
 
   test.each([
     ['at the first attempt', false],
     ['after an interrupted attempt', true],
-  ])('and one wrong byte is corrected %s', async (_, isInterrupted) => {
-    const { path, block } = await newestBlockOf(folder, entryOf(key));
+  ])('is corrected %s if it has one wrong byte', async (_, isInterrupted) => {
+    const { path, block } = await newestBlockOf(folder, indexEntryOf(key));
     spoil(path, block);
     if (isInterrupted)
       await expect(createLevelStoreOpener(folder).repairBlocks?.(interrupt)).rejects.toThrow(
         'killed',
       );
     const { store, servingState } = await open(false);
-    const found = await store.getMany([layout.recordKey(key), entryOf(key)]);
+    const found = await store.getMany([layout.recordKey(key), indexEntryOf(key)]);
     await store.close();
     expect(servingState.state).not.toBe('refilling');
     expect(found.map((value) => value?.length)).toEqual([recordOf(key, 1).length, 1]);
   });
 
-  test('and wider damage costs the store', async () => {
-    expect(await openWithout([entryOf(key)])).toEqual(SET_ASIDE);
+  test('has the store set aside if the damage is wider', async () => {
+    expect(await corruptAndOpen([indexEntryOf(key)])).toEqual(SET_ASIDE);
   });
 
-  test('costs the store if a key that was read from it does not fit its hash', async () => {
+  test('has the store set aside if a corrected key does not match its hash', async () => {
     const misread = layout.segmentEntryKey(hashKey(key, false), Buffer.from('smell'));
-    await write((batch) =>
+    await writeTable((batch) =>
       batch.put(layout.recordKey(key), recordOf(key, 1)).put(misread, layout.PRESENT),
     );
-    expect(await openWithout([misread], { bytes: 1 })).toEqual(SET_ASIDE);
+    expect(await corruptAndOpen([misread], { bytes: 1 })).toEqual(SET_ASIDE);
   });
 });
 
-test('lost hints cost nothing', async () => {
+test('the store is kept if only hints are lost', async () => {
   const hint = layout.hintKey(Buffer.from('n2'), KEY);
-  await write((batch) => batch.put(hint, layout.PRESENT));
-  expect(await openWithout([hint])).toEqual(KEPT);
+  await writeTable((batch) => batch.put(hint, layout.PRESENT));
+  expect(await corruptAndOpen([hint])).toEqual(KEPT);
 });
 
 test.each([
   ['promises', layout.promisesKey(7), sealPromises(7, [{ key: KEY, ballot: Buffer.alloc(16) }])],
   ['horizons', layout.horizonKey(7), Buffer.alloc(8)],
   ['meta entries', INCARNATION_KEY, undefined],
-])('lost %s cost the store only if others rely on the node', async (_, key, value) => {
-  for (const isAlone of [true, false]) {
-    await write((batch) => batch.put(value ? key : layout.metaKey('other'), value ?? KEY));
-    expect(await openWithout([key], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
-  }
-});
+])(
+  'after a loss of %s, the store is set aside only if other nodes rely on this one',
+  async (_, key, value) => {
+    for (const isAlone of [true, false]) {
+      await writeTable((batch) => batch.put(value ? key : layout.metaKey('other'), value ?? KEY));
+      expect(await corruptAndOpen([key], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
+    }
+  },
+);
 
 test('a single node keeps its store if it loses the metadata of a start', async () => {
   await (await open(true)).store.close();
   await (await openLevelStore(folder)).close();
-  expect(await openWithout([INCARNATION_KEY], { isAlone: true })).toEqual(KEPT);
+  expect(await corruptAndOpen([INCARNATION_KEY], { isAlone: true })).toEqual(KEPT);
 });
 
 describe('a lost sentinel', () => {
@@ -183,28 +202,28 @@ describe('a lost sentinel', () => {
 
   test('is written again', async () => {
     // The deletion hides the copy in the first table.
-    await write((batch) => batch.del(SENTINEL_KEY));
-    await write((batch) => batch.put(SENTINEL_KEY, sentinel));
-    expect(await openWithout([SENTINEL_KEY])).toEqual(KEPT);
+    await writeTable((batch) => batch.del(SENTINEL_KEY));
+    await writeTable((batch) => batch.put(SENTINEL_KEY, sentinel));
+    expect(await corruptAndOpen([SENTINEL_KEY])).toEqual(KEPT);
     const store = await openLevelStore(folder);
     const found = await store.get(SENTINEL_KEY);
     await store.close();
     expect(found).toEqual(sentinel);
   });
 
-  test('beside a released stage costs the store only if others rely on the node', async () => {
+  test('next to a released stage has the store set aside only if other nodes rely on this one', async () => {
     for (const isAlone of [true, false]) {
-      await write((batch) => batch.put(SENTINEL_KEY, sentinel).del(layout.stageKey(KEY)));
-      expect(await openWithout([SENTINEL_KEY], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
+      await writeTable((batch) => batch.put(SENTINEL_KEY, sentinel).del(layout.stageKey(KEY)));
+      expect(await corruptAndOpen([SENTINEL_KEY], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
     }
   });
 });
 
-test('a node that began alone and was joined by others does not forget its promises', async () => {
-  await write((batch) => batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, {})));
+test('a node that began alone and was joined by others refuses to start if it has lost promises', async () => {
+  await writeTable((batch) => batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, {})));
   const promises = sealPromises(7, [{ key: KEY, ballot: Buffer.alloc(16) }]);
-  await write((batch) => batch.put(layout.promisesKey(7), promises));
-  await expect(openWithout([layout.promisesKey(7)], { isAlone: true })).rejects.toThrow(
+  await writeTable((batch) => batch.put(layout.promisesKey(7), promises));
+  await expect(corruptAndOpen([layout.promisesKey(7)], { isAlone: true })).rejects.toThrow(
     'Paxos promises',
   );
 });
@@ -212,18 +231,18 @@ test('a node that began alone and was joined by others does not forget its promi
 describe.each([
   ['plain', 2],
   ['compressed', 3],
-])('a %s block of a few updates above many intact keys', (_, round) => {
+])('a %s block that holds a few updates of many older records', (_, nth) => {
   const all: Buffer[] = Array.from({ length: 5_000 }, (__, i) => Buffer.from(`user/${10_000 + i}`));
   const updated = all.filter((__, i) => i % 400 === 7);
-  const latestOf = (key: Buffer) => recordOf(key, updated.includes(key) ? round : 1);
+  const latestOf = (key: Buffer) => recordOf(key, updated.includes(key) ? nth : 1);
 
   /** Damages the block, expects that no stale record is served, and returns the refused keys. */
   async function refusedAfter(damage: (block: Buffer) => unknown) {
-    await write((batch) => {
+    await writeTable((batch) => {
       for (const key of all)
-        batch.put(layout.recordKey(key), recordOf(key, 1)).put(entryOf(key), layout.PRESENT);
+        batch.put(layout.recordKey(key), recordOf(key, 1)).put(indexEntryOf(key), layout.PRESENT);
     });
-    await write((batch) =>
+    await writeTable((batch) =>
       updated.forEach((key) => batch.put(layout.recordKey(key), latestOf(key))),
     );
     const { path, block } = await newestBlockOf(folder, layout.recordKey(updated[0] as Buffer));
@@ -241,11 +260,11 @@ describe.each([
     });
   }
 
-  test('costs no key with one flipped bit', async () => {
+  test('loses no key if one bit is flipped', async () => {
     expect(await refusedAfter((block) => (block[99] = block.readUInt8(99) ^ 1))).toEqual([]);
   });
 
-  test('with one damaged record affects only the keys up to its neighbours', async () => {
+  test('loses only the keys between the neighbors of a damaged record', async () => {
     const [before, hit, after] = updated.slice(5) as [Buffer, Buffer, Buffer];
     const refused = await refusedAfter((block) =>
       block.write('xxxx', block.indexOf(latestOf(hit).subarray(2, 6))),
@@ -257,10 +276,13 @@ describe.each([
     }
   });
 
-  test.each([0, 0xff])('that is filled with %i keeps every record below it', async (byte) => {
-    const refused = await refusedAfter((block) => block.fill(byte));
-    // The surplus are false positives of the Bloom filter.
-    expect(refused.length).toBeGreaterThan(updated.length);
-    for (const { key, survivor } of refused) expect(survivor).toEqual(recordOf(key, 1));
-  });
+  test.each([0, 0xff])(
+    'keeps every older record as a survivor in its placeholder if it is overwritten with %i',
+    async (byte) => {
+      const refused = await refusedAfter((block) => block.fill(byte));
+      // The surplus are false positives of the Bloom filter.
+      expect(refused.length).toBeGreaterThan(updated.length);
+      for (const { key, survivor } of refused) expect(survivor).toEqual(recordOf(key, 1));
+    },
+  );
 });

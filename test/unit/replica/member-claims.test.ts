@@ -13,10 +13,13 @@ const incarnation = (wallMs: number): Uint8Array => {
 };
 
 /**
- * n2 has served for long, and knows n1 in its incarnation 1. It judges processes that claim to be
- * n1.
+ * Creates the `MemberClaims` of n2, which has served for a minute and remembers n1 with incarnation
+ * 1 and commit counter 10. `claim` introduces a process as n1, and returns the reason if n2 refuses
+ * it. `serve` makes a process answer pings at the address of n1.
+ *
+ * Both take an id for the start of the process, and the number of its incarnation.
  */
-async function judgeOfN1() {
+async function createJudgeOfN1() {
   const time = createVirtualTime();
   const memory = new PeerMemory('n2');
   memory.learn('n1', incarnation(1), 10);
@@ -57,26 +60,26 @@ async function judgeOfN1() {
   };
 }
 
-const NOT_MET = expect.stringContaining('n2 has not reached n1 yet at n1:1') as string;
+const NOT_REACHED = expect.stringContaining('n2 has not reached n1 yet at n1:1') as string;
 
 describe('a process that claims to be a member which cannot be reached', () => {
-  test('is believed at once with the folder of the member', async () => {
-    const n1 = await judgeOfN1();
+  test('is accepted at once if it has the folder of the member', async () => {
+    const n1 = await createJudgeOfN1();
     expect(await n1.claim('again', 1)).toBeUndefined();
   });
 
-  test('is believed without the folder once the member has been away for a while', async () => {
-    const n1 = await judgeOfN1();
-    expect(await n1.claim('empty', 2)).toEqual(NOT_MET);
+  test('is accepted with a new folder only after the member has had time to reconnect', async () => {
+    const n1 = await createJudgeOfN1();
+    expect(await n1.claim('empty', 2)).toEqual(NOT_REACHED);
     await n1.time.advance(2_000);
-    expect(await n1.claim('empty', 2)).toEqual(NOT_MET);
+    expect(await n1.claim('empty', 2)).toEqual(NOT_REACHED);
     await n1.time.advance(1_000);
     expect(await n1.claim('empty', 2)).toBeUndefined();
   });
 
   test('does not take the place of a member that has just restarted', async () => {
-    const n1 = await judgeOfN1();
-    expect(await n1.claim('second', 2)).toEqual(NOT_MET);
+    const n1 = await createJudgeOfN1();
+    expect(await n1.claim('second', 2)).toEqual(NOT_REACHED);
     n1.serve('again', 1);
     await n1.time.advance(3_000);
     expect(await n1.claim('second', 2)).toBe('n1 is already serving at n1:1');
@@ -85,7 +88,7 @@ describe('a process that claims to be a member which cannot be reached', () => {
 });
 
 describe('a process with an old folder of a member', () => {
-  const OLD = 'n1 was last at n1:1, with newer data than this folder has';
+  const OLD_FOLDER = 'n1 was last at n1:1, with newer data than this folder has';
 
   test.each([
     ['an earlier incarnation', 0, {}],
@@ -95,17 +98,20 @@ describe('a process with an old folder of a member', () => {
       1,
       { commitCounter: 99, starts: [{ found: 9, commitCounter: 99 }] },
     ],
-  ])('is believed only at the address of the member: %s', async (_, wallMs, folder) => {
-    const n1 = await judgeOfN1();
-    expect(await n1.claim('copy', wallMs, folder)).toBe(OLD);
-    await n1.time.advance(60_000);
-    expect(await n1.claim('copy', wallMs, folder)).toBe(OLD);
-    n1.serve('copy', wallMs);
-    expect(await n1.claim('copy', wallMs, folder)).toBeUndefined();
-  });
+  ])(
+    'is accepted only at the address of the member if the folder has %s',
+    async (_, wallMs, folder) => {
+      const n1 = await createJudgeOfN1();
+      expect(await n1.claim('copy', wallMs, folder)).toBe(OLD_FOLDER);
+      await n1.time.advance(60_000);
+      expect(await n1.claim('copy', wallMs, folder)).toBe(OLD_FOLDER);
+      n1.serve('copy', wallMs);
+      expect(await n1.claim('copy', wallMs, folder)).toBeUndefined();
+    },
+  );
 
-  test('is reported for as long as it asks from another address', async () => {
-    const n1 = await judgeOfN1();
+  test('is reported as a copy while it keeps asking from another address', async () => {
+    const n1 = await createJudgeOfN1();
     await n1.claim('restored', 0, { address: 'n1:1' });
     expect(n1.copies()).toEqual([]);
     await n1.claim('copy', 0, { address: 'old:1' });

@@ -1,3 +1,7 @@
+// Runs random histories against one replica. Reads, scans and commits overtake each other, commits
+// fail with or without reaching the disk, and the store is reopened. Each write has its step number
+// as its version, so a higher number is newer.
+
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -27,8 +31,8 @@ const RANGES: readonly Partial<ReplicaScan>[] = [
 ];
 const GATES = ['commitGate', 'commitResultGate', 'readResultGate'] as const;
 
-/** The keys that a page covers: those of its range, as far as it has come. */
-function coveredBy({ gte, lt, reverse }: ReplicaScan, { scannedTo }: ReplicaPage): string[] {
+/** Returns the keys that a page has examined: those of its range, up to where it ended. */
+function listExaminedKeys({ gte, lt, reverse }: ReplicaScan, { scannedTo }: ReplicaPage): string[] {
   const [from, to, end] = [gte, lt, scannedTo].map(
     (bound) => bound && Buffer.from(bound).toString(),
   );
@@ -40,8 +44,6 @@ function coveredBy({ gte, lt, reverse }: ReplicaScan, { scannedTo }: ReplicaPage
   );
 }
 
-// Reads, pages and commits overtake each other, batches are lost or only seem to be, and stores
-// are reopened.
 test('no reader of a replica sees older data than a reader that was answered before it began', async () => {
   for (let seed = 1; seed <= HISTORIES; seed++) {
     const random = seededRandom(seed);
@@ -52,42 +54,45 @@ test('no reader of a replica sees older data than a reader that was answered bef
     /** For each key, the newest write that a reader has seen. */
     const seen = new Map<string, number>();
     const problems: string[] = [];
-    const see = (who: string, key: string, write: number, least: number): void => {
-      if (write < least)
-        problems.push(`seed ${seed}: a ${who} of ${key} has ${write} after ${least}`);
+    /** Records that `who` has seen a write. It must not be older than `minimum`. */
+    const observe = (who: string, key: string, write: number, minimum: number): void => {
+      if (write < minimum)
+        problems.push(`seed ${seed}: a ${who} of ${key} has ${write} after ${minimum}`);
       seen.set(key, Math.max(write, seen.get(key) ?? 0));
     };
-    const closed = new Map<(typeof GATES)[number], () => void>();
-    const open = (gate: (typeof GATES)[number]): void => {
+    const closedGates = new Map<(typeof GATES)[number], () => void>();
+    const openGate = (gate: (typeof GATES)[number]): void => {
       disk[gate] = undefined;
-      closed.get(gate)?.();
-      closed.delete(gate);
+      closedGates.get(gate)?.();
+      closedGates.delete(gate);
     };
     const pending: Promise<unknown>[] = [];
     for (let step = 1; step <= STEPS; step++) {
       const name = pick(KEYS);
       const key = bytes(name);
-      const what = random.fraction();
-      if (what < 0.15) {
+      // The shares: 15% writes, 20% reads, 30% scans, 20% toggles of a gate, and 1% each of failed
+      // commits, sweeps and waits for the store to be reopened.
+      const roll = random.fraction();
+      if (roll < 0.15) {
         const call = applyCall(key, recordOf(key, step), {}, ({ kind }) => {
-          if (kind === 'applied' || kind === 'kept') see('write', name, step, 0);
+          if (kind === 'applied' || kind === 'kept') observe('write', name, step, 0);
         });
         replica.apply(call, 0);
-      } else if (what < 0.35) {
-        const least = seen.get(name) ?? 0;
+      } else if (roll < 0.35) {
+        const minimum = seen.get(name) ?? 0;
         const part = random.fraction() < 0.5 ? 'record' : 'header';
         const call: ReadCall = {
           ...readCall(key),
           onRead: (_slot, answer) => {
-            if (answer.kind === 'found') see('read', name, stampedAt(answer.header), least);
-            else if (answer.kind === 'absent') see('read', name, 0, least);
+            if (answer.kind === 'found') observe('read', name, stampedAt(answer.header), minimum);
+            else if (answer.kind === 'absent') observe('read', name, 0, minimum);
           },
         };
         replica.read(call, 0, part);
-      } else if (what < 0.65) {
+      } else if (roll < 0.65) {
         const range = scanOf(pick(RANGES));
         const before = new Map(seen);
-        const look = async (): Promise<void> => {
+        const scan = async (): Promise<void> => {
           const page = await replica.scan(range, Infinity);
           if (page.kind !== 'page') return;
           const found = new Map(
@@ -97,27 +102,27 @@ test('no reader of a replica sees older data than a reader that was answered bef
             ]),
           );
           expect(found.size).toBe(page.entries.length);
-          for (const one of coveredBy(range, page)) {
-            see('page', one, found.get(one) ?? 0, before.get(one) ?? 0);
+          for (const scannedKey of listExaminedKeys(range, page)) {
+            observe('page', scannedKey, found.get(scannedKey) ?? 0, before.get(scannedKey) ?? 0);
           }
         };
-        pending.push(look());
-      } else if (what < 0.85) {
+        pending.push(scan());
+      } else if (roll < 0.85) {
         const gate = pick(GATES);
-        if (closed.has(gate)) open(gate);
-        else closed.set(gate, closeGate(disk, gate));
-      } else if (what < 0.86) {
+        if (closedGates.has(gate)) openGate(gate);
+        else closedGates.set(gate, closeGate(disk, gate));
+      } else if (roll < 0.86) {
         if (seed % 3 === 0) disk.failNextCommit = random.fraction() < 0.5 ? 'written' : 'lost';
-      } else if (what < 0.87) {
+      } else if (roll < 0.87) {
         pending.push(
           replica.sweeper
             .sweep(partitionOf(hashKey(key, false)), PLAIN_SWEEP)
             .catch(() => undefined),
         );
-      } else if (what < 0.88) await time.advance(1_100);
+      } else if (roll < 0.88) await time.advance(1_100);
       if (random.fraction() < 0.6) await time.runReady();
     }
-    for (const gate of GATES) open(gate);
+    for (const gate of GATES) openGate(gate);
     await time.advance(5_000);
     await Promise.all(pending);
     expect(problems).toEqual([]);

@@ -5,7 +5,8 @@ import { isAhead, PeerMemory } from '../../../src/replica/membership/peer-memory
 
 const incarnationAt = (wallMs: number) => nextIncarnation(undefined, wallMs, new Uint8Array(2));
 
-const news = fc.array(
+/** Lists of what a node may learn about a peer: its id, incarnation and commit counter. */
+const observations = fc.array(
   fc.tuple(
     fc.constantFrom('n1', 'n2', 'n3'),
     fc.integer({ min: 1, max: 4 }).map(incarnationAt),
@@ -13,22 +14,22 @@ const news = fc.array(
   ),
 );
 
-const lines = (memory: PeerMemory, ids = ['n2', 'n3']) =>
+const describePeers = (memory: PeerMemory, ids = ['n2', 'n3']) =>
   ids.map((id) => {
     const { incarnation, commitCounter } = memory.of(id) ?? {};
     return `${id} ${Buffer.from(incarnation ?? []).toString('hex')} ${commitCounter}`;
   });
 
-describe('what is remembered of others', () => {
-  test('is the latest incarnation of each with its highest counter, in whatever order they are learnt', () => {
+describe('the memory of peers', () => {
+  test('has the latest incarnation of each with its highest counter, in whatever order they are learned', () => {
     fc.assert(
-      fc.property(news, (heard) => {
+      fc.property(observations, (observed) => {
         const memory = new PeerMemory('n1');
-        for (const one of heard) memory.learn(...one);
+        for (const observation of observed) memory.learn(...observation);
         const backwards = new PeerMemory('n1');
-        for (const one of heard.toReversed()) backwards.learn(...one);
-        expect(lines(memory)).toEqual(lines(backwards));
-        for (const [id, incarnation, commitCounter] of heard) {
+        for (const observation of observed.toReversed()) backwards.learn(...observation);
+        expect(describePeers(memory)).toEqual(describePeers(backwards));
+        for (const [id, incarnation, commitCounter] of observed) {
           const remembered = memory.of(id);
           expect(remembered && isAhead({ incarnation, commitCounter }, remembered)).toBe(false);
         }
@@ -37,14 +38,14 @@ describe('what is remembered of others', () => {
     );
   });
 
-  test('is the same after it was on disk, without the node itself', () => {
+  test('is the same after saving and loading, and omits the node itself', () => {
     fc.assert(
-      fc.property(news, (heard) => {
+      fc.property(observations, (observed) => {
         const memory = new PeerMemory('n1');
-        for (const one of heard) memory.learn(...one);
+        for (const observation of observed) memory.learn(...observation);
         const again = new PeerMemory('n1', memory.encodeAndMarkClean());
         expect(memory.dirty).toBe(false);
-        expect(lines(again)).toEqual(lines(memory));
+        expect(describePeers(again)).toEqual(describePeers(memory));
         expect(again.of('n1')).toBeUndefined();
         expect(again.known).toEqual(memory.known);
         expect(again.known.map(({ nodeId }) => nodeId)).not.toContain('n1');
@@ -55,14 +56,14 @@ describe('what is remembered of others', () => {
 
   test('has a version that grows with each later incarnation, and tells whose it was', () => {
     fc.assert(
-      fc.property(news, (heard) => {
+      fc.property(observations, (observed) => {
         const memory = new PeerMemory('n1');
-        for (const one of heard) {
-          const [id, incarnation] = one;
+        for (const observation of observed) {
+          const [id, incarnation] = observation;
           const before = memory.of(id)?.incarnation;
           const { version, known } = memory;
           const isLater = before !== undefined && compareIncarnations(incarnation, before) > 0;
-          memory.learn(...one);
+          memory.learn(...observation);
           expect(memory.version).toBe(version + (isLater ? 1 : 0));
           if (isLater) expect(memory.changedAt(id)).toBe(memory.version);
           // The same object until its content changes.

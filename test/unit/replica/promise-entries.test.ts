@@ -1,3 +1,6 @@
+// Paxos promises are stored in *entries*, each with the promises of one commit. A promise is *live*
+// until a record or a horizon reaches its ballot. Entries with few live promises are rewritten.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { NO_HORIZON, type HorizonState } from '../../../src/core/records/horizon.js';
@@ -13,19 +16,20 @@ import { bytes, recordOf } from './fixtures.js';
 import { timeOfBallot, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
 
 describe('entries of promises', () => {
-  test('take at most the room of twice the live promises and a few commits, whichever rounds are given up', async () => {
+  test('hold at most twice the live promises plus those of the newest commits, however many rounds are abandoned', async () => {
     const commit = fc.record({
-      made: fc.nat({ max: 40 }),
-      /** How many rounds in ten are given up. */
-      givenUp: fc.constantFrom(0, 1, 1, 1, 1, 1, 1, 9),
+      newPromises: fc.nat({ max: 40 }),
+      /** How many of every ten rounds are abandoned, so that their promises stay live. */
+      abandonedInTen: fc.constantFrom(0, 1, 1, 1, 1, 1, 1, 9),
     });
     const commits = fc.array(commit, { minLength: 80, maxLength: 100 });
     await fc.assert(
-      fc.asyncProperty(commits, fc.nat({ max: 40 }), async (wanted, restartAt) => {
+      fc.asyncProperty(commits, fc.nat({ max: 40 }), async (history, restartAt) => {
         const store = await createMemoryStoreOpener().open();
         let promises = new PromisedBallots(false);
-        let underWay: Buffer[] = [];
+        let inFlight: Buffer[] = [];
         let next = 0;
+        /** Commits a batch with the due promises, and with records that end those of these keys. */
         const write = async (fulfilled: readonly Buffer[]): Promise<void> => {
           const batch = store.batch();
           for (const key of fulfilled) batch.put(recordKey(key), recordOf(key, 10));
@@ -39,29 +43,30 @@ describe('entries of promises', () => {
           promises = new PromisedBallots(false, await loadPromises(store, [], false));
           expect(promises.size).toBe(size);
         };
-        const given: Buffer[] = [];
-        for (const [at, { made, givenUp }] of wanted.entries()) {
-          given.push(...underWay.filter((_, i) => i % 10 < givenUp));
-          const followed = underWay.filter((_, i) => i % 10 >= givenUp);
-          underWay = Array.from({ length: made }, () => bytes(`key ${next++}`));
-          for (const key of underWay) promises.raise(key, hashKey(key, false), ballotAt(10));
-          await write(followed);
+        const abandoned: Buffer[] = [];
+        for (const [at, { newPromises, abandonedInTen }] of history.entries()) {
+          abandoned.push(...inFlight.filter((_, i) => i % 10 < abandonedInTen));
+          const completed = inFlight.filter((_, i) => i % 10 >= abandonedInTen);
+          inFlight = Array.from({ length: newPromises }, () => bytes(`key ${next++}`));
+          for (const key of inFlight) promises.raise(key, hashKey(key, false), ballotAt(10));
+          await write(completed);
           if (at === restartAt) await restart();
         }
         // The next batch writes live promises again, and the one after it deletes their old
         // entry.
-        const expectRoom = async (young: number): Promise<void> => {
+        // `allowance` is the most promises that the newest entries, which are exempt, can hold.
+        const expectBoundedSize = async (allowance: number): Promise<void> => {
           await write([]);
           await write([]);
           const sizes = (await loadPromises(store, [], false)).map(({ size }) => size);
           const size = sizes.reduce((sum, one) => sum + one, 0);
-          expect(size).toBeLessThanOrEqual(2 * promises.size + young);
+          expect(size).toBeLessThanOrEqual(2 * promises.size + allowance);
           expect(sizes.length).toBeLessThanOrEqual(promises.size);
         };
-        await expectRoom(RECENT_ENTRIES * 40);
-        // At a start, no entry counts as new.
+        await expectBoundedSize(RECENT_ENTRIES * 40);
+        // After a restart, no entry is exempt.
         await restart();
-        await expectRoom(0);
+        await expectBoundedSize(0);
         for (let i = 0; i < RECENT_ENTRIES; i++) {
           promises.raise(
             bytes(`key ${next}`),
@@ -70,8 +75,8 @@ describe('entries of promises', () => {
           );
           await write([]);
         }
-        await write(given.filter((_, i) => i % 10 > 0));
-        await expectRoom(RECENT_ENTRIES);
+        await write(abandoned.filter((_, i) => i % 10 > 0));
+        await expectBoundedSize(RECENT_ENTRIES);
       }),
       { numRuns: 8, seed: 4 },
     );
@@ -92,7 +97,7 @@ describe('entries of promises', () => {
     }
   });
 
-  test('give at a start the highest promise of each key, and whether that one is in doubt', () => {
+  test('restore the highest promise of each key at a start, with its in-doubt flag', () => {
     const [key] = KEYS as [Buffer];
     const keyHash = hashKey(key, false);
     const entry = (number: number, atMs: number, isInDoubt: boolean) => {
@@ -123,16 +128,16 @@ describe('entries of promises', () => {
     expect(keys.every((key) => after.of(key, hashKey(key, false)) !== undefined)).toBe(true);
   });
 
-  test('are not loaded if the record on disk or a committed horizon is at or above them', async () => {
+  test('lose at a start the promises that a stored record or a committed horizon has reached', async () => {
     const store = await createMemoryStoreOpener().open();
-    const [held, belowHorizon, live, damaged] = KEYS as [Buffer, Buffer, Buffer, Buffer];
+    const [reached, belowHorizon, live, damaged] = KEYS as [Buffer, Buffer, Buffer, Buffer];
     const promises = KEYS.map((key) => ({ key, ballot: ballotAt(10) }));
     const broken = Buffer.from(recordOf(damaged, 10));
     broken[broken.length - 1] = 0xff;
     await store
       .batch()
       .put(promisesKey(7), sealPromises(7, promises))
-      .put(recordKey(held), recordOf(held, 10))
+      .put(recordKey(reached), recordOf(reached, 10))
       .put(recordKey(live), recordOf(live, 9))
       .put(recordKey(damaged), broken)
       .commit({ sync: true });

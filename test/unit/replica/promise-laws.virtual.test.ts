@@ -1,3 +1,6 @@
+// Property tests of the Paxos promises on disk. They run random sequences of prepares, accepts,
+// horizons, data loss, failed commits and crashes against one replica.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -46,10 +49,10 @@ async function open(disk: FaultyDisk): Promise<TestReplica> {
 }
 
 /**
- * For each key the promised ballot, if it is above the committed horizon, and whether the record
- * is in doubt; 0: none.
+ * Returns for each key the time of its promised ballot, and whether its record is in doubt. The
+ * time is 0 if there is no promise above the committed horizon.
  */
-function enforced({ replica }: TestReplica): readonly (readonly [number, boolean])[] {
+function listEnforced({ replica }: TestReplica): readonly (readonly [number, boolean])[] {
   return KEYS.map((key) => {
     const keyHash = hashKey(key, false);
     const ballot = timeOfBallot(replica.promises.of(key, keyHash));
@@ -59,7 +62,8 @@ function enforced({ replica }: TestReplica): readonly (readonly [number, boolean
   });
 }
 
-async function heldAt(node: TestReplica, key: Uint8Array): Promise<number> {
+/** Returns the time of the key's record, or 0 if it has none. It works for keys in doubt too. */
+async function storedTimeOf(node: TestReplica, key: Uint8Array): Promise<number> {
   const page = await node.replica.whileRebuilding.scan(
     {
       gte: key,
@@ -98,7 +102,7 @@ async function commitHorizon(node: TestReplica, key: Uint8Array, atMs: number): 
  * The replica loses its data, accepts a copy below a promise of another replica, and then adopts
  * that promise.
  */
-async function forget(node: TestReplica, key: Uint8Array, atMs: number): Promise<void> {
+async function loseDataAndAdopt(node: TestReplica, key: Uint8Array, atMs: number): Promise<void> {
   const { replica, time } = node;
   const { promiseTransfer } = replica;
   promiseTransfer.suspend();
@@ -108,38 +112,43 @@ async function forget(node: TestReplica, key: Uint8Array, atMs: number): Promise
   await adopted;
 }
 
+type CallKind = 'prepare' | 'accept';
+
 type Event =
-  | { readonly kind: 'group'; readonly calls: readonly (readonly [0 | 1, number, number])[] }
-  | { readonly kind: 'horizon' | 'forget'; readonly key: number; readonly atMs: number }
+  | {
+      readonly kind: 'group';
+      readonly calls: readonly (readonly [kind: CallKind, key: number, atMs: number])[];
+    }
+  | { readonly kind: 'horizon' | 'data loss'; readonly key: number; readonly atMs: number }
   | { readonly kind: 'restart' }
   | { readonly kind: 'fault'; readonly fault: 'written' | 'lost' | 'put' };
 
-const place = fc.nat({ max: KEYS.length - 1 });
-const moment = fc.integer({ min: 1, max: 60 });
+const keyIndex = fc.nat({ max: KEYS.length - 1 });
+const ballotTime = fc.integer({ min: 1, max: 60 });
 const group: fc.Arbitrary<Event> = fc.record({
   kind: fc.constant('group' as const),
-  calls: fc.array(fc.tuple(fc.constantFrom(0 as const, 1 as const), place, moment), {
+  calls: fc.array(fc.tuple(fc.constantFrom<CallKind>('prepare', 'accept'), keyIndex, ballotTime), {
     minLength: 1,
     maxLength: 6,
   }),
 });
-const quiet: readonly fc.Arbitrary<Event>[] = [
+const faultlessEvents: readonly fc.Arbitrary<Event>[] = [
   group,
   group,
   group,
   fc.record({
-    kind: fc.constantFrom('horizon' as const, 'forget' as const),
-    key: place,
-    atMs: moment,
+    kind: fc.constantFrom('horizon' as const, 'data loss' as const),
+    key: keyIndex,
+    atMs: ballotTime,
   }),
   fc.constant({ kind: 'restart' as const }),
 ];
-const failing: fc.Arbitrary<Event> = fc.record({
+const faultEvent: fc.Arbitrary<Event> = fc.record({
   kind: fc.constant('fault' as const),
   fault: fc.constantFrom('written' as const, 'lost' as const, 'put' as const),
 });
 
-/** The answers so far, and the node that gave them. */
+/** One run of events: the replica, and what it has been asked and has promised so far. */
 class Run {
   /**
    * For each key, the highest ballot that was answered as promised, and the highest one that was
@@ -169,25 +178,27 @@ class Run {
     this.disk.failNextPut = false;
   }
 
-  async take(event: Event): Promise<void> {
+  async play(event: Event): Promise<void> {
     if (event.kind === 'group') await this.#group(event.calls);
     else if (event.kind === 'fault') {
       if (event.fault === 'put') this.disk.failNextPut = true;
       else this.disk.failNextCommit = event.fault;
     } else if (event.kind === 'horizon') {
       await commitHorizon(this.node, KEYS[event.key] as Buffer, event.atMs);
-    } else if (event.kind === 'forget') {
+    } else if (event.kind === 'data loss') {
       this.asked[event.key] = Math.max(this.asked[event.key] as number, event.atMs);
-      await forget(this.node, KEYS[event.key] as Buffer, event.atMs);
+      await loseDataAndAdopt(this.node, KEYS[event.key] as Buffer, event.atMs);
     } else await this.restart();
   }
 
-  async #group(calls: readonly (readonly [0 | 1, number, number])[]): Promise<void> {
+  async #group(
+    calls: readonly (readonly [kind: CallKind, key: number, atMs: number])[],
+  ): Promise<void> {
     const { replica, time } = this.node;
     const prepares: (readonly [number, number, TestPrepare])[] = [];
     for (const [kind, at, ms] of calls) {
       const key = KEYS[at] as Buffer;
-      if (kind === 0) {
+      if (kind === 'prepare') {
         const call = prepareCall(key, ms);
         this.asked[at] = Math.max(this.asked[at] as number, ms);
         prepares.push([at, ms, call]);
@@ -203,65 +214,74 @@ class Run {
 }
 
 describe('promises on disk', () => {
-  test('are the same after a crash, in doubt or not', async () => {
+  test('are the same after a crash, including their in-doubt flags', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(fc.oneof(...quiet), { maxLength: 40 }), async (events) => {
-        const run = await Run.begin();
-        for (const event of events) {
-          const before = enforced(run.node);
-          await run.take(event);
-          if (event.kind === 'restart') expect(enforced(run.node)).toEqual(before);
-        }
-      }),
+      fc.asyncProperty(
+        fc.array(fc.oneof(...faultlessEvents), { maxLength: 40 }),
+        async (events) => {
+          const run = await Run.begin();
+          for (const event of events) {
+            const before = listEnforced(run.node);
+            await run.play(event);
+            if (event.kind === 'restart') expect(listEnforced(run.node)).toEqual(before);
+          }
+        },
+      ),
       { numRuns: 100, seed: 1 },
     );
   });
 
-  test('refuse after crashes and failed commits all that an answered promise refuses, and nothing else', async () => {
+  test('are after crashes and failed commits at least as high as any acknowledged ballot, and no higher than any requested one', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(fc.oneof(...quiet, failing), { maxLength: 60 }), async (events) => {
-        const run = await Run.begin();
-        for (const event of events) {
-          await run.take(event);
-          if (event.kind !== 'restart') continue;
-          const { node, answered, asked } = run;
-          for (const [i, [ballot]] of enforced(node).entries()) {
-            const key = KEYS[i] as Buffer;
-            const horizon = timeOfBallot(
-              node.replica.horizons.of(partitionOf(hashKey(key, false))).committed,
-            );
-            const passedTo = Math.max(await heldAt(node, key), horizon);
-            expect(Math.max(ballot, passedTo)).toBeGreaterThanOrEqual(answered[i] as number);
-            expect(ballot).toBeLessThanOrEqual(asked[i] as number);
-            if (ballot > 0) expect(ballot).toBeGreaterThan(passedTo);
+      fc.asyncProperty(
+        fc.array(fc.oneof(...faultlessEvents, faultEvent), { maxLength: 60 }),
+        async (events) => {
+          const run = await Run.begin();
+          for (const event of events) {
+            await run.play(event);
+            if (event.kind !== 'restart') continue;
+            const { node, answered, asked } = run;
+            for (const [i, [ballot]] of listEnforced(node).entries()) {
+              const key = KEYS[i] as Buffer;
+              const horizon = timeOfBallot(
+                node.replica.horizons.of(partitionOf(hashKey(key, false))).committed,
+              );
+              const reachedMs = Math.max(await storedTimeOf(node, key), horizon);
+              expect(Math.max(ballot, reachedMs)).toBeGreaterThanOrEqual(answered[i] as number);
+              expect(ballot).toBeLessThanOrEqual(asked[i] as number);
+              if (ballot > 0) expect(ballot).toBeGreaterThan(reachedMs);
+            }
           }
-        }
-      }),
+        },
+      ),
       { numRuns: 100, seed: 2 },
     );
   });
 
   test('are all deleted once each has ended, whatever failed in between', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(fc.oneof(...quiet, failing), { maxLength: 60 }), async (events) => {
-        const run = await Run.begin();
-        for (const event of events) await run.take(event);
-        run.repairDisk();
-        await run.node.time.advance(10_000);
-        for (const key of KEYS) {
-          const applied = await applyOne(run.node, key, recordOf(key, 100), { source: 'accept' });
-          expect(applied).toMatchObject({ kind: 'applied' });
-        }
-        const last = bytes('last');
-        await applyOne(run.node, last, recordOf(last, 1));
-        expect(run.node.replica.promises.size).toBe(0);
-        expect(await entriesIn(run.disk.store)).toEqual([]);
-      }),
+      fc.asyncProperty(
+        fc.array(fc.oneof(...faultlessEvents, faultEvent), { maxLength: 60 }),
+        async (events) => {
+          const run = await Run.begin();
+          for (const event of events) await run.play(event);
+          run.repairDisk();
+          await run.node.time.advance(10_000);
+          for (const key of KEYS) {
+            const applied = await applyOne(run.node, key, recordOf(key, 100), { source: 'accept' });
+            expect(applied).toMatchObject({ kind: 'applied' });
+          }
+          const last = bytes('last');
+          await applyOne(run.node, last, recordOf(last, 1));
+          expect(run.node.replica.promises.size).toBe(0);
+          expect(await entriesIn(run.disk.store)).toEqual([]);
+        },
+      ),
       { numRuns: 100, seed: 3 },
     );
   });
 
-  test('that a failed commit was to raise keep at least their earlier ballot', async () => {
+  test('survive a crash with their raised ballot, even if the commit that first wrote it failed', async () => {
     for (const fault of ['lost', 'written'] as const) {
       const disk = createFaultyDisk();
       const node = await open(disk);
@@ -272,7 +292,7 @@ describe('promises on disk', () => {
       for (const ms of [1, 2, 3]) await applyOne(node, other, recordOf(other, ms));
       await crash(disk);
       const after = await open(disk);
-      expect(enforced(after)[0]).toEqual([20, false]);
+      expect(listEnforced(after)[0]).toEqual([20, false]);
       expect(await entriesIn(disk.store)).toHaveLength(1);
     }
   });
@@ -286,7 +306,7 @@ describe('promises on disk', () => {
     expect(await prepareOne(node, key, ballotAt(20))).toMatchObject({ kind: 'promised' });
     for (const ms of [1, 2, 3]) await applyOne(node, other, recordOf(other, ms));
     await crash(disk);
-    expect(enforced(await open(disk))[0]).toEqual([20, false]);
+    expect(listEnforced(await open(disk))[0]).toEqual([20, false]);
   });
 
   test('that a horizon has passed leave memory at once, and the disk with the next commit', async () => {
@@ -300,7 +320,7 @@ describe('promises on disk', () => {
     expect(await entriesIn(disk.store)).toEqual([]);
   });
 
-  test('that are lost in a crash were in the batch being written, and no coordinator was told of them', async () => {
+  test('are lost in a crash only if their batch was in flight and unacknowledged', async () => {
     const disk = createFaultyDisk();
     const node = await open(disk);
     const [key] = KEYS as [Buffer];
@@ -315,6 +335,6 @@ describe('promises on disk', () => {
     disk.commitGate = undefined;
     const after = await open(disk);
     expect([first.answers.length, second.answers.length]).toEqual([1, 0]);
-    expect(enforced(after)[0]).toEqual([10, false]);
+    expect(listEnforced(after)[0]).toEqual([10, false]);
   });
 });

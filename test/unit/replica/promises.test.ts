@@ -21,7 +21,7 @@ import {
 
 const KEY = bytes('key');
 const SOURCES: readonly ApplySource[] = ['write', 'accept', 'copy'];
-/** A multiple of LEASE_MS. */
+/** Ballot leases end at multiples of LEASE_MS, so a whole lease begins here. */
 const LEASE_START_MS = Math.ceil(START_WALL_MS / LEASE_MS) * LEASE_MS;
 
 const at = (wallMs: number, writerLo = 1): Version => ({
@@ -37,13 +37,14 @@ function proposal(version: Version, leased = false): Uint8Array {
   return encodeRecord(KEY, { version, tombstone: false, value: bytes('v'), dedupTable, leased });
 }
 
+/** Returns the time of the ballot that a refusal says must be exceeded, or NaN if it names none. */
 function promisedAt(answer: PrepareResponse | { readonly kind: string } | undefined): number {
   const { promised } = answer as { promised?: Uint8Array };
   return promised === undefined ? Number.NaN : readVersion(promised, 0).wallMs - START_WALL_MS;
 }
 
 describe('a promised ballot', () => {
-  test('is answered with the whole record on disk, if there is one', async () => {
+  test('comes with the whole record on disk, if there is one', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
     expect(await prepareOne(node, KEY, ballotAt(10))).toEqual({ kind: 'promised' });
     const record = Uint8Array.from(recordOf(bytes('other'), 1));
@@ -54,7 +55,7 @@ describe('a promised ballot', () => {
     });
   });
 
-  test('is answered with the header only if the coordinator knows the record', async () => {
+  test('comes with only the header if the coordinator already has the record', async () => {
     const expiring = { tombstone: false, value: bytes('v'), expiresAtMs: START_WALL_MS + 1_000 };
     const records = [
       recordOf(KEY, 1),
@@ -65,11 +66,11 @@ describe('a promised ballot', () => {
       const before = await openTestReplica(disk);
       await applyOne(before, KEY, record);
       const header = headerOf(record);
-      const told = { kind: 'promised', header };
-      expect(await prepareOne(before, KEY, ballotAt(10), { known: header })).toEqual(told);
+      const response = { kind: 'promised', header };
+      expect(await prepareOne(before, KEY, ballotAt(10), { known: header })).toEqual(response);
       await closeReplica(before);
       const after = await openTestReplica(disk);
-      expect(await prepareOne(after, KEY, ballotAt(11), { known: header })).toEqual(told);
+      expect(await prepareOne(after, KEY, ballotAt(11), { known: header })).toEqual(response);
       await applyOne(after, KEY, recordOf(KEY, 12));
       const newer = Uint8Array.from(recordOf(KEY, 12));
       const now = await prepareOne(after, KEY, ballotAt(13), { known: header });
@@ -94,7 +95,7 @@ describe('a promised ballot', () => {
     }
   });
 
-  test('is above earlier promises, and above the record on disk', async () => {
+  test('must be above earlier promises, and above the record on disk', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
     await prepareOne(node, KEY, ballotAt(10));
     for (const atMs of [9, 10]) {
@@ -108,7 +109,7 @@ describe('a promised ballot', () => {
     expect(await prepareOne(node, KEY, ballotAt(21))).toMatchObject({ kind: 'promised' });
   });
 
-  test('is answered with a record that is written by the same batch', async () => {
+  test('comes with a record that the same batch writes', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
     const record = recordOf(KEY, 5);
     node.replica.apply(applyCall(KEY, record), 0);
@@ -136,20 +137,21 @@ describe('a promised ballot', () => {
 describe('a ballot far ahead of the clock', () => {
   test('is refused, unless the key already has a version that far ahead', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
-    const far = 60_000;
-    expect(await prepareOne(node, KEY, ballotAt(far))).toMatchObject({ code: 'CLOCK_DRIFT' });
-    await applyOne(node, KEY, recordOf(KEY, far), { source: 'copy' });
-    expect(await prepareOne(node, KEY, ballotAt(far + 1))).toMatchObject({ kind: 'promised' });
-    expect(await prepareOne(node, KEY, ballotAt(far + 2))).toMatchObject({ kind: 'promised' });
-    expect(await prepareOne(node, KEY, ballotAt(far + 4))).toMatchObject({ code: 'CLOCK_DRIFT' });
+    const farMs = 60_000;
+    expect(await prepareOne(node, KEY, ballotAt(farMs))).toMatchObject({ code: 'CLOCK_DRIFT' });
+    await applyOne(node, KEY, recordOf(KEY, farMs), { source: 'copy' });
+    expect(await prepareOne(node, KEY, ballotAt(farMs + 1))).toMatchObject({ kind: 'promised' });
+    expect(await prepareOne(node, KEY, ballotAt(farMs + 2))).toMatchObject({ kind: 'promised' });
+    expect(await prepareOne(node, KEY, ballotAt(farMs + 4))).toMatchObject({ code: 'CLOCK_DRIFT' });
   });
 
   test('is promised if it is next to a version that another replica has, and no further ahead', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
-    const far = 60_000;
-    const named = (atMs: number) => prepareOne(node, KEY, ballotAt(atMs), { above: ballotAt(far) });
-    expect(await named(far + 2)).toMatchObject({ code: 'CLOCK_DRIFT' });
-    expect(await named(far + 1)).toMatchObject({ kind: 'promised' });
+    const farMs = 60_000;
+    const prepareAt = (atMs: number) =>
+      prepareOne(node, KEY, ballotAt(atMs), { above: ballotAt(farMs) });
+    expect(await prepareAt(farMs + 2)).toMatchObject({ code: 'CLOCK_DRIFT' });
+    expect(await prepareAt(farMs + 1)).toMatchObject({ kind: 'promised' });
     expect(node.replica.hlc.latest.wallMs).toBeLessThanOrEqual(START_WALL_MS + MAX_DRIFT_MS);
   });
 });
@@ -157,30 +159,30 @@ describe('a ballot far ahead of the clock', () => {
 describe('a replica that has lost its data', () => {
   test('accepts every copy until it adopts the promises of others, and then enforces these and its own', async () => {
     const disk = createMemoryStoreOpener();
-    const [source, forgot] = [
+    const [source, rebuilt] = [
       await openTestReplica(createMemoryStoreOpener()),
       await openTestReplica(disk),
     ];
     for (const name of ['a', 'b', 'c']) await prepareOne(source, bytes(name), ballotAt(10));
-    await prepareOne(forgot, KEY, ballotAt(20));
-    const { promiseTransfer } = forgot.replica;
+    await prepareOne(rebuilt, KEY, ballotAt(20));
+    const { promiseTransfer } = rebuilt.replica;
     promiseTransfer.suspend();
-    const copy = await applyOne(forgot, KEY, recordOf(KEY, 5), { source: 'copy' });
+    const copy = await applyOne(rebuilt, KEY, recordOf(KEY, 5), { source: 'copy' });
     expect(copy).toEqual({ kind: 'applied' });
     const partitions = new Uint8Array(32).fill(0xff);
-    const told = await source.replica.callRpc(
+    const response = await source.replica.callRpc(
       'promises',
       { partitions, after: bytes('a'), placementVersion: 1 },
       Number.POSITIVE_INFINITY,
     );
-    if (told.kind !== 'reply') throw new Error(told.message);
-    expect(told.keys.map((key) => Buffer.from(key).toString())).toEqual(['b', 'c']);
+    if (response.kind !== 'reply') throw new Error(response.message);
+    expect(response.keys.map((key) => Buffer.from(key).toString())).toEqual(['b', 'c']);
     const adopted = promiseTransfer.adopt(
-      told.keys.map((key, i) => ({ key, ballot: told.ballots[i] as Uint8Array })),
+      response.keys.map((key, i) => ({ key, ballot: response.ballots[i] as Uint8Array })),
     );
-    await forgot.time.runReady();
+    await rebuilt.time.runReady();
     await adopted;
-    await closeReplica(forgot);
+    await closeReplica(rebuilt);
     const after = await openTestReplica(disk);
     for (const [key, atMs] of [
       [KEY, 19],
@@ -191,11 +193,11 @@ describe('a replica that has lost its data', () => {
   });
 });
 
-describe('a leased record', () => {
+describe('a record with a ballot lease', () => {
   const leasedAt = at(LEASE_START_MS + 1);
-  const within = LEASE_START_MS + LEASE_MS - 1;
+  const lastLeasedMs = LEASE_START_MS + LEASE_MS - 1;
 
-  async function holding(leased: boolean): Promise<TestReplica> {
+  async function openWithProposal(leased: boolean): Promise<TestReplica> {
     const node = await openTestReplica(createMemoryStoreOpener());
     await applyOne(node, KEY, proposal(leasedAt, leased), { source: 'accept' });
     return node;
@@ -203,26 +205,26 @@ describe('a leased record', () => {
 
   test('reserves all ballots until the end of its lease for its writer', async () => {
     for (const source of SOURCES) {
-      const node = await holding(true);
-      const others = await applyOne(node, KEY, proposal(at(within, 2)), { source });
+      const node = await openWithProposal(true);
+      const others = await applyOne(node, KEY, proposal(at(lastLeasedMs, 2)), { source });
       expect(others).toMatchObject({ kind: 'refused', code: 'REFUSED' });
-      expect(promisedAt(others)).toBe(within - START_WALL_MS);
+      expect(promisedAt(others)).toBe(lastLeasedMs - START_WALL_MS);
       const own = proposal(at(LEASE_START_MS + 2));
       expect(await applyOne(node, KEY, own, { source })).toEqual({ kind: 'applied' });
     }
-    const node = await holding(true);
-    expect(promisedAt(await prepareOne(node, KEY, encodeVersion(at(within, 2))))).toBe(
-      within - START_WALL_MS,
+    const node = await openWithProposal(true);
+    expect(promisedAt(await prepareOne(node, KEY, encodeVersion(at(lastLeasedMs, 2))))).toBe(
+      lastLeasedMs - START_WALL_MS,
     );
-    expect(await prepareOne(node, KEY, encodeVersion(at(within, 1)))).toMatchObject({
+    expect(await prepareOne(node, KEY, encodeVersion(at(lastLeasedMs, 1)))).toMatchObject({
       kind: 'promised',
     });
   });
 
   test('refuses plain writes during its lease, even with a stamp of its writer', async () => {
-    const node = await holding(true);
+    const node = await openWithProposal(true);
     const plain = encodeRecord(KEY, {
-      version: at(within),
+      version: at(lastLeasedMs),
       tombstone: false,
       value: bytes('plain'),
     });
@@ -231,28 +233,30 @@ describe('a leased record', () => {
 
   test('from a clock far ahead still allows the first ballot after its lease', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
-    const far = LEASE_START_MS + 100 * LEASE_MS;
-    await applyOne(node, KEY, proposal(at(far + 1), true), { source: 'copy' });
-    const preempted = await prepareOne(node, KEY, encodeVersion(at(far + 2, 2)));
+    const farMs = LEASE_START_MS + 100 * LEASE_MS;
+    await applyOne(node, KEY, proposal(at(farMs + 1), true), { source: 'copy' });
+    const preempted = await prepareOne(node, KEY, encodeVersion(at(farMs + 2, 2)));
     const { promised } = preempted as { promised: Uint8Array };
     const next = nextVersion(readVersion(promised, 0), 0, { hi: 2, lo: 2 });
     expect(await prepareOne(node, KEY, encodeVersion(next))).toMatchObject({ kind: 'promised' });
   });
 
   test('allows ballots after its lease, and a record without a lease reserves none', async () => {
-    const next = at(within + 1, 2);
-    expect(await prepareOne(await holding(true), KEY, encodeVersion(next))).toMatchObject({
+    const next = at(lastLeasedMs + 1, 2);
+    expect(await prepareOne(await openWithProposal(true), KEY, encodeVersion(next))).toMatchObject({
       kind: 'promised',
       record: proposal(leasedAt, true),
     });
-    expect(await applyOne(await holding(true), KEY, proposal(next))).toEqual({ kind: 'applied' });
-    const free = await holding(false);
+    expect(await applyOne(await openWithProposal(true), KEY, proposal(next))).toEqual({
+      kind: 'applied',
+    });
+    const unleased = await openWithProposal(false);
     const write = encodeRecord(KEY, {
       version: at(LEASE_START_MS + 2, 2),
       tombstone: false,
       value: bytes('plain'),
     });
-    expect(versionOf(write).wallMs).toBeLessThan(within);
-    expect(await applyOne(free, KEY, write)).toEqual({ kind: 'applied' });
+    expect(versionOf(write).wallMs).toBeLessThan(lastLeasedMs);
+    expect(await applyOne(unleased, KEY, write)).toEqual({ kind: 'applied' });
   });
 });

@@ -5,18 +5,20 @@ import { createReadLimits } from '../../../src/replica/reads/read-limits.js';
 import { metaKey, recordKey } from '../../../src/replica/store/layout.js';
 import { bytes, recordOf } from './fixtures.js';
 
-test('a large value lowers the reads at once, but keeps no small value out of the block cache', () => {
+test('a large value lowers the number of concurrent reads, but keeps no small value out of the block cache', () => {
   const plan = planMemory(MIN_MEMORY_BYTES);
   const index = new KeyIndex(plan.indexBytes, bytes('seed'));
   const { maxReads, fitsCache } = createReadLimits(plan, () => index);
-  const store = (key: string, size: number) => index.set(bytes(key), recordOf(bytes(key), 1), size);
-  const fit = (...keys: string[]) => fitsCache(keys.map((key) => recordKey(bytes(key))));
+  const indexRecord = (key: string, size: number) =>
+    index.set(bytes(key), recordOf(bytes(key), 1), size);
+  const fitInCache = (...keys: string[]) => fitsCache(keys.map((key) => recordKey(bytes(key))));
 
-  store('small', 100);
-  expect([maxReads(), fit('small', 'unindexed')]).toEqual([12, true]);
+  indexRecord('small', 100);
+  // Without large values, the limit is the threads that are not reserved for commits.
+  expect([maxReads(), fitInCache('small', 'unindexed')]).toEqual([12, true]);
 
-  store('large', 2 ** 20);
+  indexRecord('large', 2 ** 20);
   expect(maxReads()).toBe(4);
-  expect([fit('small'), fitsCache([metaKey('any')])]).toEqual([true, true]);
-  expect([fit('small', 'large'), fit('unindexed')]).toEqual([false, false]);
+  expect([fitInCache('small'), fitsCache([metaKey('any')])]).toEqual([true, true]);
+  expect([fitInCache('small', 'large'), fitInCache('unindexed')]).toEqual([false, false]);
 });

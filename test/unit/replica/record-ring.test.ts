@@ -6,7 +6,7 @@ import { bytes, recordOf } from './fixtures.js';
 const MIB = 1024 * 1024;
 const recordAt = (atMs: number, length: number) => recordOf(bytes('k'), atMs, 'v'.repeat(length));
 
-test('a record is unchanged or gone, and the last one is found by its header', () => {
+test('a cached record stays unchanged until it is evicted, and the newest is found by its header', () => {
   const lengths = fc.array(fc.integer({ min: 0, max: 60 }), { maxLength: 60 });
   fc.assert(
     fc.property(lengths, (valueLengths) => {
@@ -61,6 +61,7 @@ test('a key that is written again and again pushes no other record out', () => {
 test('an empty ring returns nothing, and a record that is too long is not kept', () => {
   const ring = new RecordRing(2 ** 16);
   expect(ring.get(NOT_CACHED)).toBeUndefined();
+  // With their headers of 25 bytes, these records have 4,096 and 4,097 bytes.
   const [longest, tooLong] = [recordAt(1, 4_071), recordAt(2, 4_072)];
   for (const record of [longest, tooLong]) ring.add(record, 2);
   expect(ring.find(tooLong)).toBe(NOT_CACHED);

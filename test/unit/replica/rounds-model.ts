@@ -1,3 +1,6 @@
+// A model of Paxos rounds on one key, which rounds.test.ts drives with random steps. The acceptors
+// and tallies are the real ones, and the network is simulated.
+
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { firstSlots, MAX_SLOTS } from '../../../src/core/quorums/slots.js';
 import { horizonVersion, NO_HORIZON } from '../../../src/core/records/horizon.js';
@@ -17,15 +20,16 @@ import { applyCall, bytes } from './fixtures.js';
 const KEY = bytes('k');
 const KEY_HASH = hashKey(KEY, false);
 
-/** The defects that the model can have. */
-export type Lapse = 'none' | 'forgets promises' | 'takes what is below a promise' | 'counts twice';
+/** The defects that can be planted in the model. */
+export type Defect =
+  'none' | 'a crash loses promises' | 'accepts ignore promises' | 'promises count twice';
 
 /** A replica of one key. It decides with the code of src/replica. */
 class Acceptor {
   record: Uint8Array | undefined;
   promises = new PromisedBallots(false);
 
-  constructor(readonly lapse: Lapse) {}
+  constructor(readonly defect: Defect) {}
 
   prepare(ballot: Uint8Array): PrepareResponse {
     const call = {
@@ -56,7 +60,7 @@ class Acceptor {
       winner: undefined,
     };
     const promises =
-      this.lapse === 'takes what is below a promise' ? new PromisedBallots(false) : this.promises;
+      this.defect === 'accepts ignore promises' ? new PromisedBallots(false) : this.promises;
     const decided = applyRecord(
       held,
       applyCall(KEY, record, { source: 'accept' }),
@@ -76,7 +80,7 @@ class Acceptor {
   crash(): void {
     const ballot = this.promises.of(KEY, KEY_HASH);
     this.promises = new PromisedBallots(false);
-    if (ballot === undefined || this.lapse === 'forgets promises') return;
+    if (ballot === undefined || this.defect === 'a crash loses promises') return;
     this.promises.raise(KEY, KEY_HASH, ballot);
   }
 }
@@ -123,9 +127,9 @@ export class RoundsModel {
 
   constructor(
     acceptors: number,
-    readonly lapse: Lapse = 'none',
+    readonly defect: Defect = 'none',
   ) {
-    this.#acceptors = Array.from({ length: acceptors }, () => new Acceptor(lapse));
+    this.#acceptors = Array.from({ length: acceptors }, () => new Acceptor(defect));
     this.#needed = Math.floor(acceptors / 2) + 1;
   }
 
@@ -140,7 +144,7 @@ export class RoundsModel {
   begin(coordinator: number, aheadMs: number): void {
     this.#step += 1;
     this.#wallMs += aheadMs;
-    const wasUnderWay = this.#attempts.has(coordinator);
+    const wasInFlight = this.#attempts.has(coordinator);
     // Clocks differ, but no coordinator uses a ballot twice.
     this.#lastMs = Math.max(this.#lastMs + 1, this.#wallMs);
     const append: Append = {
@@ -162,7 +166,7 @@ export class RoundsModel {
     this.#attempts.set(coordinator, attempt);
     const leased = this.#leases.get(coordinator);
     this.#leases.delete(coordinator);
-    if (leased !== undefined && !wasUnderWay && ballot.wallMs < leasedUntilMs(leased)) {
+    if (leased !== undefined && !wasInFlight && ballot.wallMs < leasedUntilMs(leased)) {
       this.#propose(coordinator, attempt, leased);
       return;
     }
@@ -217,10 +221,10 @@ export class RoundsModel {
   }
 
   /**
-   * A violation that users could notice. Of two lists, one must begin with the other, in the
-   * order in which they were written.
+   * Describes a violation that users could notice, if there is one. Of any two chosen lists, one
+   * must be a prefix of the other. An append that began after another had ended must extend it.
    */
-  complaint(): string | undefined {
+  findViolation(): string | undefined {
     const known = this.appends.filter(({ endedAt }) => endedAt !== undefined);
     for (const a of known) {
       for (const b of known) {
@@ -242,7 +246,7 @@ export class RoundsModel {
     const { prepared } = attempt;
     if (answer.kind === 'promised') {
       prepared.recordPromise(slot, answer.record);
-      if (this.lapse === 'counts twice') prepared.recordPromise(slot + 10, answer.record);
+      if (this.defect === 'promises count twice') prepared.recordPromise(slot + 10, answer.record);
     } else if (answer.promised === undefined) prepared.recordFailed(slot);
     else prepared.recordPreempted(slot, answer.promised);
     if (prepared.verdict === 'promised') this.#propose(coordinator, attempt, prepared.record);

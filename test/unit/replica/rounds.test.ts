@@ -1,7 +1,10 @@
+// Checks the safety of Paxos with a model (rounds-model.ts) in which coordinators append items to a
+// list under one key, while messages are lost, duplicated and reordered, and replicas crash.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { letDefectPassAssertions } from '../../support/assertions.js';
-import { RoundsModel, type Lapse } from './rounds-model.js';
+import { RoundsModel, type Defect } from './rounds-model.js';
 
 const SEED = 20_240_519;
 
@@ -56,8 +59,9 @@ const steps: fc.Arbitrary<Step[]> = fc.array(
   { minLength: 40, maxLength: 120 },
 );
 
-function play(model: RoundsModel, story: readonly Step[]): string | undefined {
-  for (const step of story) {
+/** Runs the steps, and returns a description of a violation, if any. */
+function play(model: RoundsModel, history: readonly Step[]): string | undefined {
+  for (const step of history) {
     switch (step.kind) {
       case 'begin':
         model.begin(step.coordinator, step.aheadMs);
@@ -77,16 +81,16 @@ function play(model: RoundsModel, story: readonly Step[]): string | undefined {
     }
   }
   model.finish();
-  return model.complaint();
+  return model.findViolation();
 }
 
 describe('rounds of one key', () => {
   test.each([3, 5])('with %i replicas choose one list, and lose no item', (acceptors) => {
     let chosen = 0;
     fc.assert(
-      fc.property(steps, (story) => {
+      fc.property(steps, (history) => {
         const model = new RoundsModel(acceptors);
-        expect(play(model, story)).toBeUndefined();
+        expect(play(model, history)).toBeUndefined();
         chosen += model.appends.filter(({ endedAt }) => endedAt !== undefined).length;
       }),
       { seed: SEED, numRuns: 200 },
@@ -95,13 +99,13 @@ describe('rounds of one key', () => {
     expect(chosen).toBeGreaterThan(500);
   });
 
-  test.each<Lapse>(['forgets promises', 'takes what is below a promise', 'counts twice'])(
-    'that %s are found out',
-    (lapse) => {
+  test.each<Defect>(['a crash loses promises', 'accepts ignore promises', 'promises count twice'])(
+    'fail the check with the planted defect that %s',
+    (defect) => {
       letDefectPassAssertions();
       const found = fc.check(
-        fc.property(steps, (story) => {
-          expect(play(new RoundsModel(3, lapse), story)).toBeUndefined();
+        fc.property(steps, (history) => {
+          expect(play(new RoundsModel(3, defect), history)).toBeUndefined();
         }),
         { seed: SEED, numRuns: 3_000, endOnFailure: true },
       );

@@ -1,3 +1,6 @@
+// A clean stop saves the Merkle trees, so that the next start need not rebuild them from all
+// records.
+
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -17,8 +20,8 @@ function fill({ replica }: TestReplica, atMs: number): void {
   });
 }
 
-/** A disk whose node has stopped cleanly. */
-async function stopped(): Promise<FaultyDisk> {
+/** Returns the disk of a node that has written records and stopped cleanly. */
+async function createStoppedDisk(): Promise<FaultyDisk> {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
   fill(node, 1);
@@ -27,7 +30,7 @@ async function stopped(): Promise<FaultyDisk> {
   return disk;
 }
 
-async function change(disk: FaultyDisk, key: Uint8Array, how: (value: Buffer) => void) {
+async function editEntry(disk: FaultyDisk, key: Uint8Array, how: (value: Buffer) => void) {
   const store = await disk.open();
   const value = Buffer.from((await store.get(key)) ?? []);
   how(value);
@@ -35,14 +38,14 @@ async function change(disk: FaultyDisk, key: Uint8Array, how: (value: Buffer) =>
   await store.close();
 }
 
-const flip = (value: Buffer) =>
+const flipLastBit = (value: Buffer) =>
   value.writeUInt8(value.readUInt8(value.length - 1) ^ 1, value.length - 1);
 
 /**
- * Opens the replica while the walk over its records is blocked. What it knows then, it has
- * loaded.
+ * Opens the replica with its scan of all records blocked. Its trees are then ready only if it has
+ * loaded saved ones.
  */
-async function openUnwalked(disk: FaultyDisk): Promise<TestReplica> {
+async function openWithoutIndexLoad(disk: FaultyDisk): Promise<TestReplica> {
   disk.indexLoadGate = new Promise(() => {});
   const node = await openTestReplica(disk);
   disk.indexLoadGate = undefined;
@@ -51,8 +54,8 @@ async function openUnwalked(disk: FaultyDisk): Promise<TestReplica> {
 
 describe('the trees after a restart', () => {
   test('are those of the clean stop, before any record has been read', async () => {
-    const disk = await stopped();
-    const node = await openUnwalked(disk);
+    const disk = await createStoppedDisk();
+    const node = await openWithoutIndexLoad(disk);
     expect(node.replica.trees.ready).toBe(true);
     expect(summarizeTrees(node.replica.trees)).toEqual(
       summarizeTrees(await treesOnDisk(disk.store)),
@@ -62,7 +65,7 @@ describe('the trees after a restart', () => {
   });
 
   test('are right after several clean stops', async () => {
-    const disk = await stopped();
+    const disk = await createStoppedDisk();
     for (let atMs = 2; atMs < 5; atMs++) {
       const node = await openTestReplica(disk);
       fill(node, atMs);
@@ -78,9 +81,9 @@ describe('the trees after a restart', () => {
     ['the list of them is damaged', TREES_KEY],
     ['one of them is damaged', treeKey(partitionOf(hashKey(KEYS[0] as Buffer, false)))],
   ])('are rebuilt when %s', async (_, entry) => {
-    const disk = await stopped();
-    await change(disk, entry, flip);
-    expect((await openUnwalked(disk)).replica.trees.ready).toBe(false);
+    const disk = await createStoppedDisk();
+    await editEntry(disk, entry, flipLastBit);
+    expect((await openWithoutIndexLoad(disk)).replica.trees.ready).toBe(false);
     await crash(disk);
     const node = await openTestReplica(disk);
     expect(node.replica.trees.ready).toBe(true);
@@ -90,12 +93,12 @@ describe('the trees after a restart', () => {
   });
 
   test('are rebuilt after a crash, though some were saved before', async () => {
-    const disk = await stopped();
+    const disk = await createStoppedDisk();
     const crashed = await openTestReplica(disk);
     fill(crashed, 9);
     await crashed.time.runReady();
     await crash(disk);
-    expect((await openUnwalked(disk)).replica.trees.ready).toBe(false);
+    expect((await openWithoutIndexLoad(disk)).replica.trees.ready).toBe(false);
     await crash(disk);
     const node = await openTestReplica(disk);
     expect(summarizeTrees(node.replica.trees)).toEqual(
@@ -104,29 +107,29 @@ describe('the trees after a restart', () => {
   });
 
   test('are not loaded if they were not ready at the clean stop', async () => {
-    const disk = await stopped();
-    await change(disk, TREES_KEY, flip);
-    let pass: (() => void) | undefined;
+    const disk = await createStoppedDisk();
+    await editEntry(disk, TREES_KEY, flipLastBit);
+    let resumeLoad: (() => void) | undefined;
     disk.indexLoadGate = new Promise((resolve) => {
-      pass = resolve;
+      resumeLoad = resolve;
     });
     const unready = await openTestReplica(disk);
     const closed = unready.replica.close();
-    pass?.();
+    resumeLoad?.();
     disk.indexLoadGate = undefined;
     await unready.time.runReady();
     await closed;
-    const node = await openUnwalked(disk);
+    const node = await openWithoutIndexLoad(disk);
     expect((await node.replica.status()).stoppedCleanly).toBe(true);
     expect(node.replica.trees.ready).toBe(false);
   });
 });
 
 test('a damaged record is left out of rebuilt trees, and its key is remembered', async () => {
-  const disk = await stopped();
+  const disk = await createStoppedDisk();
   const key = KEYS[0] as Buffer;
-  await change(disk, recordKey(key), flip);
-  await change(disk, TREES_KEY, flip);
+  await editEntry(disk, recordKey(key), flipLastBit);
+  await editEntry(disk, TREES_KEY, flipLastBit);
   const node = await openTestReplica(disk);
   expect(summarizeTrees(node.replica.trees)).toEqual(summarizeTrees(await treesOnDisk(disk.store)));
   expect(node.replica.trees.totals().records).toBe(KEYS.length - 1);

@@ -4,16 +4,16 @@ import { ScanQueue } from '../../../src/replica/reads/scan-queue.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
 const PAGE: ReplicaPage = { kind: 'page', entries: [], corrupt: [] };
-const AT_ONCE = 8;
+const MAX_IN_FLIGHT = 8;
 
-/** A queue of pages. The oldest ones end when the test says so. */
-function createDesk() {
+/** Creates a queue whose pages run until `endOne` finishes the oldest of them. */
+function createHarness() {
   const time = createVirtualTime();
   const queue = new ScanQueue(time.clock, time.timers);
   const begun: string[] = [];
   const answers: string[] = [];
   const ends: (() => void)[] = [];
-  const ask = (name: string, limit = 50, deadlineMs = Infinity): void => {
+  const request = (name: string, limit = 50, deadlineMs = Infinity): void => {
     const work = (): Promise<ReplicaPage> => {
       begun.push(name);
       return new Promise((resolve) => {
@@ -28,10 +28,10 @@ function createDesk() {
     queue,
     begun,
     answers,
-    ask,
-    /** Names counted from `from`. */
-    askMany: (count: number, from = 1, limit = 50) => {
-      for (let i = from; i < from + count; i++) ask(`s${i}`, limit);
+    request,
+    /** Requests pages named s1, s2 and so on, beginning at the number `from`. */
+    requestMany: (count: number, from = 1, limit = 50) => {
+      for (let i = from; i < from + count; i++) request(`s${i}`, limit);
     },
     endOne: async () => {
       ends.shift()?.();
@@ -43,69 +43,71 @@ function createDesk() {
 }
 
 describe('scans of a replica', () => {
-  test('wait for their turn, first come, first served, and few run at once', async () => {
-    const desk = createDesk();
+  test('run in the order of their arrival, only a few at a time', async () => {
+    const scans = createHarness();
     const names = Array.from({ length: 20 }, (_, i) => `s${i + 1}`);
-    desk.askMany(names.length);
-    await desk.runReady();
-    expect(desk.begun).toEqual(names.slice(0, AT_ONCE));
+    scans.requestMany(names.length);
+    await scans.runReady();
+    expect(scans.begun).toEqual(names.slice(0, MAX_IN_FLIGHT));
     for (let ended = 1; ended <= names.length; ended++) {
-      await desk.endOne();
-      expect(desk.begun).toEqual(names.slice(0, ended + AT_ONCE));
+      await scans.endOne();
+      expect(scans.begun).toEqual(names.slice(0, ended + MAX_IN_FLIGHT));
     }
-    expect(desk.answers).toEqual(names.map((name) => `${name} page`));
+    expect(scans.answers).toEqual(names.map((name) => `${name} page`));
   });
 
-  test('may wait by the hundreds, and are refused with OVERLOADED beyond that', async () => {
-    const desk = createDesk();
-    desk.askMany(AT_ONCE + 400);
-    await desk.runReady();
-    expect(desk.answers).toEqual([]);
-    desk.ask('one more');
-    await desk.runReady();
-    expect(desk.answers).toEqual(['one more OVERLOADED']);
-    expect(desk.begun).toHaveLength(AT_ONCE);
-    await desk.endOne();
-    desk.ask('another');
-    await desk.runReady();
-    expect(desk.answers).toEqual(['one more OVERLOADED', 's1 page']);
+  test('are refused with OVERLOADED once the queue is full', async () => {
+    const scans = createHarness();
+    // The queue holds a cost of 40,000. A page costs its limit, here 50, plus 50.
+    scans.requestMany(MAX_IN_FLIGHT + 400);
+    await scans.runReady();
+    expect(scans.answers).toEqual([]);
+    scans.request('one more');
+    await scans.runReady();
+    expect(scans.answers).toEqual(['one more OVERLOADED']);
+    expect(scans.begun).toHaveLength(MAX_IN_FLIGHT);
+    await scans.endOne();
+    scans.request('another');
+    await scans.runReady();
+    expect(scans.answers).toEqual(['one more OVERLOADED', 's1 page']);
   });
 
   test('count by their limit, so that large pages fill the queue sooner', async () => {
-    const desk = createDesk();
-    desk.askMany(AT_ONCE + 38, 1, 1_000);
-    await desk.runReady();
-    expect(desk.answers).toEqual([]);
-    desk.ask('large', 1_000);
-    desk.ask('small', 20);
-    await desk.runReady();
-    expect(desk.answers).toEqual(['large OVERLOADED']);
+    const scans = createHarness();
+    // 38 pages that cost 1,050 each leave room for a cost of 100.
+    scans.requestMany(MAX_IN_FLIGHT + 38, 1, 1_000);
+    await scans.runReady();
+    expect(scans.answers).toEqual([]);
+    scans.request('large', 1_000);
+    scans.request('small', 20);
+    await scans.runReady();
+    expect(scans.answers).toEqual(['large OVERLOADED']);
   });
 
-  test('are refused without any work if their deadline has passed by their turn', async () => {
-    const desk = createDesk();
-    desk.askMany(AT_ONCE);
-    desk.ask('late', 50, desk.time.clock.monotonicMs() + 10);
-    desk.ask('later', 50, desk.time.clock.monotonicMs() + 1_000);
-    await desk.time.advance(20);
-    await desk.endOne();
-    expect(desk.answers).toEqual(['s1 page', 'late TIMED_OUT']);
-    expect(desk.begun.slice(AT_ONCE)).toEqual(['later']);
+  test('are refused without any work if their deadline passes while they wait', async () => {
+    const scans = createHarness();
+    scans.requestMany(MAX_IN_FLIGHT);
+    scans.request('late', 50, scans.time.clock.monotonicMs() + 10);
+    scans.request('later', 50, scans.time.clock.monotonicMs() + 1_000);
+    await scans.time.advance(20);
+    await scans.endOne();
+    expect(scans.answers).toEqual(['s1 page', 'late TIMED_OUT']);
+    expect(scans.begun.slice(MAX_IN_FLIGHT)).toEqual(['later']);
   });
 
   test('that wait when the replica stops are refused, and it waits for those in progress', async () => {
-    const desk = createDesk();
-    desk.askMany(AT_ONCE + 2);
+    const scans = createHarness();
+    scans.requestMany(MAX_IN_FLIGHT + 2);
     let isStopped = false;
-    void desk.queue.stop().then(() => (isStopped = true));
-    await desk.runReady();
-    expect(desk.answers).toEqual(['s9 UNAVAILABLE', 's10 UNAVAILABLE']);
-    desk.ask('too late');
-    for (let i = 1; i < AT_ONCE; i++) await desk.endOne();
+    void scans.queue.stop().then(() => (isStopped = true));
+    await scans.runReady();
+    expect(scans.answers).toEqual(['s9 UNAVAILABLE', 's10 UNAVAILABLE']);
+    scans.request('too late');
+    for (let i = 1; i < MAX_IN_FLIGHT; i++) await scans.endOne();
     expect(isStopped).toBe(false);
-    await desk.endOne();
+    await scans.endOne();
     expect(isStopped).toBe(true);
-    expect(desk.begun).toHaveLength(AT_ONCE);
-    expect(desk.answers).toContain('too late UNAVAILABLE');
+    expect(scans.begun).toHaveLength(MAX_IN_FLIGHT);
+    expect(scans.answers).toContain('too late UNAVAILABLE');
   });
 });

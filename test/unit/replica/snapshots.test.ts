@@ -3,12 +3,15 @@ import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { applyOne, bytes, closeReplica, openTestReplica, recordOf } from './fixtures.js';
 
-test('the late records of all snapshots share one limit, which fails no write', async () => {
+test('all snapshots share one memory limit for late records, and exceeding it fails a snapshot but no write', async () => {
   const memory = { ...SMALL_MEMORY, lateBytes: 15_000 };
   const node = await openTestReplica(createMemoryStoreOpener(), { memory });
   const { replica, time } = node;
   const key = bytes('k');
-  /** Starts snapshots, and sends a record of 10,000 bytes from before their moments. */
+  /**
+   * Starts `count` snapshots, and then writes a *late* record: one of 10,000 bytes whose version is
+   * before their times. The limit has room for only one copy of it.
+   */
   const hold = async (count: number) => {
     const snapshotMs = time.clock.wallMs() + 100;
     const holds = Array.from({ length: count }, (_, i) =>

@@ -57,6 +57,8 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
   const bound = fc.oneof(short, fc.constant(''));
   const range = fc.tuple(bound, bound, fc.boolean()).map((parts) => rangeOf(...parts));
   const count = fc.integer({ min: 1, max: 6 });
+  // 'load' starts a load, and 'arrive' ends one. 'write' starts a batch, which 'sync' or 'fail'
+  // ends.
   const action = fc.oneof(
     { weight: 3, arbitrary: fc.constantFrom('load', 'load', 'arrive', 'arrive', 'write') },
     { weight: 1, arbitrary: fc.constantFrom('sync', 'remove', 'remove', 'invalidate', 'fail') },
@@ -77,7 +79,7 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
         const sorted = new SortedKeys(() => max);
         const disk = new Set(initial);
         const loads: (() => Promise<void>)[] = [];
-        /** Removed during a load, which may still bring them. */
+        /** Keys that were removed during a load, which may therefore still list them. */
         const stale = new Set<string>();
         let writing: string[] = [];
         const sync = () => {
@@ -174,7 +176,7 @@ test.each([
   expect(sorted.bytes).toBeLessThan(40 * disk.length);
 });
 
-test('blocks that lose most of their keys take as much memory as one block of the rest', async () => {
+test('blocks that lose most of their keys shrink to the memory of one block with the remaining keys', async () => {
   const [sorted, fresh] = [new SortedKeys(() => Infinity), new SortedKeys(() => Infinity)];
   const kept = Array.from({ length: 20 }, (_, i) => `${10 + i}`);
   const removed = kept.map((key) => key.padEnd(4_090, '.'));

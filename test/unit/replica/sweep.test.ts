@@ -1,3 +1,6 @@
+// Tests the background work that checks a replica's disk: sweeps of one partition, the repair of a
+// damaged record, and the full check of `kvctl verify --deep`.
+
 import { EventEmitter, once } from 'node:events';
 import { describe, expect, test, vi } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -20,16 +23,20 @@ import {
 import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.js';
 
 const PARTITION = 7;
+/** The first bytes of store keys (src/replica/store/layout.ts). */
+const RECORD_FAMILY = 2;
+const SEGMENT_FAMILY = 5;
 
-/** Keys of one partition, not sorted by segment. */
+/** 700 keys of one partition, not sorted by segment. A sweep needs several steps for them. */
 const KEYS = Array.from({ length: 200_000 }, (_, i) => bytes(`key/${i}`))
   .filter((key) => partitionOf(hashKey(key, false)) === PARTITION)
   .slice(0, 700);
 const [KEY, OTHER, THIRD] = KEYS as [Buffer, Buffer, Buffer];
 
+/** A quarter of the records are tombstones, and a quarter expire: 175 each of all 700. */
 const kindOf = (i: number) => ['put', 'put', 'delete', 'expire'][i % 4] as string;
 
-async function filled(
+async function openFilled(
   keys: readonly Buffer[] = KEYS.slice(0, 20),
 ): Promise<{ disk: FaultyDisk; node: TestReplica }> {
   const disk = createFaultyDisk();
@@ -51,7 +58,7 @@ async function sweep(
 }
 
 /** Changes the disk without the replica's knowledge. */
-function edit(disk: FaultyDisk, key: Uint8Array, value: Uint8Array | undefined): Promise<void> {
+function editDisk(disk: FaultyDisk, key: Uint8Array, value: Uint8Array | undefined): Promise<void> {
   const batch = disk.store.batch();
   return (value === undefined ? batch.del(key) : batch.put(key, value)).commit({ sync: true });
 }
@@ -59,43 +66,46 @@ function edit(disk: FaultyDisk, key: Uint8Array, value: Uint8Array | undefined):
 async function damage(disk: FaultyDisk, key: Buffer): Promise<void> {
   const record = Buffer.from((await disk.store.get(recordKey(key))) ?? []);
   record.writeUInt8(record.readUInt8(12) ^ 1, 12);
-  await edit(disk, recordKey(key), record);
+  await editDisk(disk, recordKey(key), record);
 }
 
-const nameOf = (key: Uint8Array) => Buffer.from(key).toString('hex');
+const toHex = (key: Uint8Array) => Buffer.from(key).toString('hex');
 
-/** The index, and what it should be. */
-async function index(disk: FaultyDisk): Promise<{ found: string[]; expected: string[] }> {
+/** Returns the entries of the segment index on disk, and those that the records call for. */
+async function readSegmentIndex(
+  disk: FaultyDisk,
+): Promise<{ found: string[]; expected: string[] }> {
   const family = async (first: number): Promise<readonly StoreEntry[]> => {
     const cursor = disk.store.cursor({ gte: Uint8Array.of(first), lt: Uint8Array.of(first + 1) });
     const entries = await cursor.next(10_000);
     await cursor.close();
     return entries;
   };
-  const records = await family(2);
+  const records = await family(RECORD_FAMILY);
   return {
-    found: (await family(5)).map(([key]) => nameOf(key)),
+    found: (await family(SEGMENT_FAMILY)).map(([key]) => toHex(key)),
     expected: records
-      .map(([key]) => nameOf(segmentEntryKey(hashKey(key.subarray(1), false), key.subarray(1))))
+      .map(([key]) => toHex(segmentEntryKey(hashKey(key.subarray(1), false), key.subarray(1))))
       .sort(),
   };
 }
 
+/** Expects the trees and the segment index to match the records on disk. */
 async function expectAllAgree(disk: FaultyDisk, node: TestReplica): Promise<void> {
   expect(summarizeTrees(node.replica.trees)).toEqual(summarizeTrees(await treesOnDisk(disk.store)));
-  const { found, expected } = await index(disk);
+  const { found, expected } = await readSegmentIndex(disk);
   expect(found).toEqual(expected);
 }
 
-async function mend(node: TestReplica, record: Uint8Array | undefined): Promise<boolean> {
-  const mended = node.replica.sweeper.repair(KEY, hashKey(KEY, false), record);
+async function repairKey(node: TestReplica, record: Uint8Array | undefined): Promise<boolean> {
+  const repaired = node.replica.sweeper.repair(KEY, hashKey(KEY, false), record);
   await node.time.runReady();
-  return (await mended) !== undefined;
+  return (await repaired) !== undefined;
 }
 
 describe('a sweep', () => {
   test('counts the records, and changes nothing', async () => {
-    const { disk, node } = await filled(KEYS);
+    const { disk, node } = await openFilled(KEYS);
     const before = summarizeTrees(node.replica.trees);
     const { commits } = disk;
     expect(node.replica.sweeper.liveBytes).toBeUndefined();
@@ -108,8 +118,9 @@ describe('a sweep', () => {
   });
 
   test('removes the chosen records with everything that belongs to them, and counts the rest', async () => {
-    const { disk, node } = await filled(KEYS);
+    const { disk, node } = await openFilled(KEYS);
     const counts = () => node.replica.trees.counts(PARTITION);
+    // The first tombstone has the time 3, and the first expiring record expires at 40.
     expect(node.replica.trees.dropTimes(PARTITION).earliestMs % 1_000).toBe(3);
     expect(await sweep(node, { drop: isTombstone })).toMatchObject({ records: 525, dropped: 175 });
     expect(counts()).toMatchObject({ records: 525, tombstones: 0, expiring: 175 });
@@ -122,8 +133,8 @@ describe('a sweep', () => {
     await expectAllAgree(disk, node);
   });
 
-  test('runs between commits, and counts records once that are written meanwhile', async () => {
-    const { disk, node } = await filled(KEYS.slice(0, 600));
+  test('runs between commits, and counts a record only once if it is written meanwhile', async () => {
+    const { disk, node } = await openFilled(KEYS.slice(0, 600));
     let written = 0;
     const drop = (record: Uint8Array): boolean => {
       const key = KEYS[(written * 131) % KEYS.length] as Buffer;
@@ -138,7 +149,7 @@ describe('a sweep', () => {
   });
 
   test('holds up no write while it reads, and sees what was written meanwhile', async () => {
-    const { disk, node } = await filled();
+    const { disk, node } = await openFilled();
     const getMany = disk.store.getMany.bind(disk.store);
     const slowDisk = new EventEmitter();
     vi.spyOn(disk.store, 'getMany').mockImplementationOnce(async (keys) => {
@@ -157,8 +168,8 @@ describe('a sweep', () => {
     await expectAllAgree(disk, node);
   });
 
-  test('that is aborted during a rest ends at once, and the next one checks everything', async () => {
-    const { disk, node } = await filled(KEYS);
+  test('that is aborted during a pause ends at once, and the next one checks everything', async () => {
+    const { disk, node } = await openFilled(KEYS);
     const abort = new AbortController();
     const swept = node.replica.sweeper.sweep(PARTITION, {
       isThrottled: true,
@@ -172,7 +183,7 @@ describe('a sweep', () => {
   });
 
   test('has no effect if the trees are rebuilt meanwhile', async () => {
-    const { disk, node } = await filled(KEYS);
+    const { disk, node } = await openFilled(KEYS);
     await damage(disk, KEY);
     let seen = 0;
     const drop = (): boolean => {
@@ -192,14 +203,18 @@ describe('a sweep', () => {
     expect(await sweep(node)).toMatchObject({ records: 699, corrupt: 1, differing: 0 });
   });
 
-  test('finds records beyond the index that the disk has lost or gained by itself, and a rebuild corrects trees and index', async () => {
-    const { disk, node } = await filled();
+  test('finds unindexed records that have changed on disk unnoticed, and a rebuild corrects the trees and the segment index', async () => {
+    const { disk, node } = await openFilled();
     for (const key of [KEY, OTHER]) node.replica.index.markUnindexed(key);
-    await edit(disk, recordKey(KEY), undefined);
-    await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
-    await edit(disk, segmentEntryKey(hashKey(THIRD, false), THIRD), undefined);
-    const stranger = KEYS[30] as Buffer;
-    await edit(disk, recordKey(stranger), recordFor({ key: stranger, atMs: 1, kind: 'put' }));
+    await editDisk(disk, recordKey(KEY), undefined);
+    await editDisk(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
+    await editDisk(disk, segmentEntryKey(hashKey(THIRD, false), THIRD), undefined);
+    const unknownKey = KEYS[30] as Buffer;
+    await editDisk(
+      disk,
+      recordKey(unknownKey),
+      recordFor({ key: unknownKey, atMs: 1, kind: 'put' }),
+    );
     const found = await sweep(node);
     expect(found?.differing).toBe(3);
     const rebuilt = node.replica.sweeper.rebuild(PLAIN_SWEEP.signal);
@@ -211,10 +226,10 @@ describe('a sweep', () => {
     expect(await node.replica.status()).toMatchObject({ treesDiffered: 3, scrubPasses: 2 / 256 });
   });
 
-  test('takes records that the disk has lost or set back for damaged, until they are replaced', async () => {
-    const { disk, node } = await filled();
-    await edit(disk, recordKey(KEY), undefined);
-    await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
+  test('treats indexed records that the disk has lost or reverted as damaged, until they are replaced', async () => {
+    const { disk, node } = await openFilled();
+    await editDisk(disk, recordKey(KEY), undefined);
+    await editDisk(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
     expect(await sweep(node)).toMatchObject({ corrupt: 2, differing: 0 });
     for (const [i, key] of [KEY, OTHER].entries()) {
       const record = recordFor({ key, atMs: i + 1, kind: kindOf(i) });
@@ -232,21 +247,21 @@ describe('a sweep', () => {
     ['nothing', undefined],
     ['an older record', recordFor({ key: OTHER, atMs: 0, kind: 'put' })],
   ])('is not needed for a read to refuse %s in place of what was written', async (_, found) => {
-    const { disk, node } = await filled();
-    await edit(disk, recordKey(OTHER), found);
+    const { disk, node } = await openFilled();
+    await editDisk(disk, recordKey(OTHER), found);
     expect(await readOne(node, OTHER)).toMatchObject({ kind: 'refused', code: 'RECORD_CORRUPT' });
     expect(node.replica.corruptKeys).toHaveLength(1);
   });
 
   test('does not begin while the trees are rebuilt', async () => {
-    const { disk } = await filled();
+    const { disk } = await openFilled();
     await crash(disk);
     disk.indexLoadGate = new Promise(() => {});
     expect(await sweep(await openTestReplica(disk))).toBeUndefined();
   });
 
-  test('that rests does not delay repairs, and rests only briefly after a slow step', async () => {
-    const { disk, node } = await filled(KEYS);
+  test('that is throttled does not delay repairs, and pauses only briefly after a slow step', async () => {
+    const { disk, node } = await openFilled(KEYS);
     await damage(disk, KEY);
     const slow = new EventEmitter();
     disk.commitGate = once(slow, 'over').then(() => undefined);
@@ -261,7 +276,7 @@ describe('a sweep', () => {
     slow.emit('over');
     await node.time.runReady();
     expect(isSwept).toBe(false);
-    expect(await mend(node, recordFor({ key: KEY, atMs: 50, kind: 'put' }))).toBe(true);
+    expect(await repairKey(node, recordFor({ key: KEY, atMs: 50, kind: 'put' }))).toBe(true);
     expect(isSwept).toBe(false);
     await node.time.advance(1_000);
     expect(await swept).toMatchObject({ dropped: 175 });
@@ -270,7 +285,7 @@ describe('a sweep', () => {
   });
 
   test('rejects if the disk fails, and the next one is complete', async () => {
-    const { disk, node } = await filled();
+    const { disk, node } = await openFilled();
     disk.failNextCommit = 'lost';
     const swept = node.replica.sweeper.sweep(PARTITION, { ...PLAIN_SWEEP, drop: isTombstone });
     const refused = expect(swept).rejects.toMatchObject({
@@ -286,7 +301,7 @@ describe('a sweep', () => {
 
 describe('a damaged record', () => {
   test('is found by a sweep, is left out of the digest of its segment, and is remembered', async () => {
-    const { disk, node } = await filled();
+    const { disk, node } = await openFilled();
     await damage(disk, KEY);
     expect(await sweep(node)).toMatchObject({ records: 19, dropped: 0, corrupt: 1, differing: 0 });
     await expectAllAgree(disk, node);
@@ -297,13 +312,13 @@ describe('a damaged record', () => {
   test.each(['another record', 'nothing'])(
     'is replaced by %s, and takes writes again',
     async (what) => {
-      const { disk, node } = await filled();
+      const { disk, node } = await openFilled();
       await damage(disk, KEY);
       const newer = recordFor({ key: KEY, atMs: 90, kind: 'put' });
       expect(await readOne(node, KEY)).toMatchObject({ code: 'RECORD_CORRUPT' });
       expect(await applyOne(node, KEY, newer)).toMatchObject({ code: 'RECORD_CORRUPT' });
       const other = recordFor({ key: KEY, atMs: 50, kind: 'put' });
-      expect(await mend(node, what === 'nothing' ? undefined : other)).toBe(true);
+      expect(await repairKey(node, what === 'nothing' ? undefined : other)).toBe(true);
       expect(await readOne(node, KEY)).toMatchObject({
         kind: what === 'nothing' ? 'absent' : 'found',
       });
@@ -315,28 +330,28 @@ describe('a damaged record', () => {
     },
   );
 
-  test('stays repaired when a walk that began earlier comes to it', async () => {
-    const { disk, node } = await filled();
+  test('stays repaired when an index load that began earlier reaches it', async () => {
+    const { disk, node } = await openFilled();
     const record = await disk.store.get(recordKey(KEY));
     await damage(disk, KEY);
-    const openWalk = closeGate(disk, 'indexLoadGate');
+    const resumeIndexLoad = closeGate(disk, 'indexLoadGate');
     void node.replica.sweeper.reloadIndex();
     await node.time.runReady();
     await readOne(node, KEY);
-    expect(await mend(node, record)).toBe(true);
-    openWalk();
+    expect(await repairKey(node, record)).toBe(true);
+    resumeIndexLoad();
     await node.time.runReady();
     expect(await node.replica.status()).toMatchObject({ filterComplete: true, corruptKeys: 0 });
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
   });
 
   test('is not replaced if it can be read after all', async () => {
-    const { disk, node } = await filled();
+    const { disk, node } = await openFilled();
     const record = await disk.store.get(recordKey(KEY));
     await damage(disk, KEY);
     await readOne(node, KEY);
-    await edit(disk, recordKey(KEY), record);
-    expect(await mend(node, undefined)).toBe(true);
+    await editDisk(disk, recordKey(KEY), record);
+    expect(await repairKey(node, undefined)).toBe(true);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
     expect(node.replica.corruptKeys).toEqual([]);
     await expectAllAgree(disk, node);
@@ -350,27 +365,27 @@ async function checkDisk(node: TestReplica) {
 }
 
 describe('a check of the disk', () => {
-  test('reads all records, and notes those that are damaged', async () => {
-    const { disk, node } = await filled(KEYS);
+  test('reads all records, and marks the damaged ones for repair', async () => {
+    const { disk, node } = await openFilled(KEYS);
     await damage(disk, OTHER);
     expect(await checkDisk(node)).toEqual({ records: KEYS.length, misread: 0, misreadKeys: [] });
-    expect(node.replica.corruptKeys.map(({ key }) => nameOf(key))).toEqual([nameOf(OTHER)]);
+    expect(node.replica.corruptKeys.map(({ key }) => toHex(key))).toEqual([toHex(OTHER)]);
   });
 
-  test('names a key that a lookup reads otherwise than a scan, but not one that was written in between', async () => {
-    const { disk, node } = await filled();
+  test('reports a key for which a point read and a scan disagree, unless it was written in between', async () => {
+    const { disk, node } = await openFilled();
     const { store } = disk;
     const [get, getMany] = [store.get.bind(store), store.getMany.bind(store)];
     const earlier = recordFor({ key: KEY, atMs: 0, kind: 'put' });
     const isStale = (storeKey: Uint8Array) => recordKey(KEY).equals(storeKey);
     vi.spyOn(store, 'get').mockImplementation(async (key) => (isStale(key) ? earlier : get(key)));
     vi.spyOn(store, 'getMany').mockImplementation(async (keys) => {
-      await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 99, kind: 'put' }));
+      await editDisk(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 99, kind: 'put' }));
       return (await getMany(keys)).map((found, at) =>
         isStale(keys[at] as Uint8Array) ? earlier : found,
       );
     });
     const { misread, misreadKeys } = await checkDisk(node);
-    expect([misread, misreadKeys.map(nameOf)]).toEqual([1, [nameOf(KEY)]]);
+    expect([misread, misreadKeys.map(toHex)]).toEqual([1, [toHex(KEY)]]);
   });
 });

@@ -8,7 +8,7 @@ import { bytes } from './fixtures.js';
 
 const MIB = 1024 * 1024;
 
-test('the index gives way to the peak of the tables, and the node warns once if they do not fit', () => {
+test('the key index shrinks by the peak memory of the tables, and the node warns once if they do not fit', () => {
   const plan = planMemory(MIN_MEMORY_BYTES);
   const index = new KeyIndex(plan.indexBytes, bytes('seed'));
   const [tableMemory, warn] = [{ bytes: 0 }, vi.fn()];
@@ -19,11 +19,13 @@ test('the index gives way to the peak of the tables, and the node warns once if 
     return index.capacity;
   };
   const full = index.capacity;
+  // Each key takes a slot of 45 bytes. The index does not grow back when the tables shrink.
   expect([45_000, 0, 90_000].map((each) => full - capacityWith(each))).toEqual([
     1_000, 1_000, 2_000,
   ]);
   expect(warn).not.toHaveBeenCalled();
 
+  // Both sizes exceed the budget, and leave the index at its minimum.
   expect(capacityWith(100 * MIB)).toBe(capacityWith(200 * MIB));
   expect(warn).toHaveBeenCalledExactlyOnceWith(
     expect.objectContaining({ event: 'node.memory-small' }),

@@ -21,7 +21,10 @@ export async function treesOnDisk(store: Store): Promise<Trees> {
   return trees;
 }
 
-/** Everything that the trees contain, except for the lower bounds. */
+/**
+ * Returns the digests and counts of the trees for comparing. Drop times are omitted, because they
+ * need not be exact.
+ */
 export function summarizeTrees(trees: Trees): unknown {
   return Array.from({ length: 256 }, (_, partition) => {
     const { records, tombstones, expiring } = trees.counts(partition);
@@ -30,7 +33,9 @@ export function summarizeTrees(trees: Trees): unknown {
   });
 }
 
-/** A write, a delete, or a record that expires at ten times `atMs`. */
+/**
+ * Builds a record of the kind 'put', 'delete' or 'expire'. The last expires at ten times `atMs`.
+ */
 export function recordFor({ key, atMs, kind }: { key: Uint8Array; atMs: number; kind: string }) {
   const version = { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 1, writerLo: 1 };
   return encodeRecord(key, {
@@ -41,7 +46,7 @@ export function recordFor({ key, atMs, kind }: { key: Uint8Array; atMs: number; 
   });
 }
 
-/** A crash of the process. What is on disk stays, and nothing more is written. */
+/** Simulates a crash of the process: what is on disk stays, and nothing more is written. */
 export async function crash(disk: FaultyDisk): Promise<void> {
   await disk.store.close();
 }

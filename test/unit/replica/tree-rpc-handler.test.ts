@@ -1,3 +1,6 @@
+// Tests the responding side of anti-entropy. A node that compares trees with the replica holds a
+// lease of one second after each step, during which other nodes get the response `busy`.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { GROUPS, SEGMENTS, segmentOf } from '../../../src/core/hash-tree.js';
@@ -19,13 +22,13 @@ import { applyCall, bytes, openTestReplica, recordOf, type TestReplica } from '.
 import { ALL_PARTITIONS } from './tree-fixtures.js';
 
 const PARTITION = 7;
-const UNEQUAL = new Uint8Array(8).fill(1);
+const OTHER_DIGEST = new Uint8Array(8).fill(1);
 
 const KEYS = Array.from({ length: 100_000 }, (_, i) => bytes(`key/${i}`)).filter(
   (key) => partitionOf(hashKey(key, false)) === PARTITION,
 );
 
-async function ask<K extends RpcKind>(
+async function callRpc<K extends RpcKind>(
   { replica, time }: TestReplica,
   kind: K,
   request: RpcBody<K>,
@@ -44,15 +47,15 @@ async function fill({ replica, time }: TestReplica, keys: readonly Buffer[]): Pr
   await time.runReady();
 }
 
-/** Begins a comparison, so that other nodes have to wait. */
-const step = (node: TestReplica, from: string) =>
-  ask(node, 'segments', { from, partition: PARTITION, groups: new Uint8Array(0), wide: false });
+/** Runs a step of a comparison, which takes or extends the lease. */
+const requestSegments = (node: TestReplica, from: string) =>
+  callRpc(node, 'segments', { from, partition: PARTITION, groups: new Uint8Array(0), wide: false });
 
-const look = (node: TestReplica, from: string, combined = UNEQUAL) =>
-  ask(node, 'digests', { from, partitions: ALL_PARTITIONS, combined });
+const requestDigests = (node: TestReplica, from: string, combined = OTHER_DIGEST) =>
+  callRpc(node, 'digests', { from, partitions: ALL_PARTITIONS, combined });
 
-async function list(node: TestReplica, segments: readonly number[]): Promise<KeysResponse> {
-  const reply = await ask(node, 'keys', { from: 'n2', partition: PARTITION, segments });
+async function requestKeys(node: TestReplica, segments: readonly number[]): Promise<KeysResponse> {
+  const reply = await callRpc(node, 'keys', { from: 'n2', partition: PARTITION, segments });
   if (reply.kind !== 'reply') throw new Error(reply.message);
   return reply;
 }
@@ -60,58 +63,70 @@ async function list(node: TestReplica, segments: readonly number[]): Promise<Key
 const nameOf = (key: Uint8Array) => Buffer.from(key).toString();
 
 describe('a replica that another node compares with', () => {
-  test('says that all is equal, or returns its digests', async () => {
+  test('says that the trees are equal, or else returns its digests', async () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
     const { trees } = node.replica;
-    expect(await look(node, 'n2')).toMatchObject({
+    expect(await requestDigests(node, 'n2')).toMatchObject({
       ready: true,
       equal: false,
       busy: false,
       digests: trees.digests(ALL_PARTITIONS),
     });
-    const equal = await look(node, 'n2', Buffer.from(trees.combinedDigest(ALL_PARTITIONS)));
+    const equal = await requestDigests(
+      node,
+      'n2',
+      Buffer.from(trees.combinedDigest(ALL_PARTITIONS)),
+    );
     expect(equal).toMatchObject({ equal: true, busy: false, digests: new Uint8Array(0) });
   });
 
-  test('keeps other nodes waiting until a second after the last step, unless they are equal', async () => {
+  test('is busy for other nodes until a second after the last step, unless their trees are equal', async () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
-    await step(node, 'n2');
+    await requestSegments(node, 'n2');
     await node.time.advance(999);
-    expect(await look(node, 'n3')).toMatchObject({ busy: true, digests: new Uint8Array(0) });
-    expect(await look(node, 'n2')).toMatchObject({ busy: false });
+    expect(await requestDigests(node, 'n3')).toMatchObject({
+      busy: true,
+      digests: new Uint8Array(0),
+    });
+    expect(await requestDigests(node, 'n2')).toMatchObject({ busy: false });
     const combined = Buffer.from(node.replica.trees.combinedDigest(ALL_PARTITIONS));
-    expect(await look(node, 'n3', combined)).toMatchObject({ equal: true, busy: false });
-    await step(node, 'n2');
+    expect(await requestDigests(node, 'n3', combined)).toMatchObject({ equal: true, busy: false });
+    await requestSegments(node, 'n2');
     await node.time.advance(999);
-    expect(await look(node, 'n3')).toMatchObject({ busy: true });
+    expect(await requestDigests(node, 'n3')).toMatchObject({ busy: true });
     await node.time.advance(1);
-    expect(await look(node, 'n3')).toMatchObject({ busy: false });
+    expect(await requestDigests(node, 'n3')).toMatchObject({ busy: false });
   });
 
-  test('keeps no node waiting that only takes records and brings none', async () => {
+  test('is not busy for a node that only pulls records', async () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
-    await step(node, 'n2');
-    const request = { from: 'n3', partitions: ALL_PARTITIONS, combined: UNEQUAL, onlyPulls: true };
-    expect(await ask(node, 'digests', request)).toMatchObject({
+    await requestSegments(node, 'n2');
+    const request = {
+      from: 'n3',
+      partitions: ALL_PARTITIONS,
+      combined: OTHER_DIGEST,
+      onlyPulls: true,
+    };
+    expect(await callRpc(node, 'digests', request)).toMatchObject({
       busy: false,
       digests: node.replica.trees.digests(ALL_PARTITIONS),
     });
   });
 
-  test('keeps all nodes waiting while it compares itself with another', async () => {
+  test('is busy for all other nodes while it runs a comparison of its own', async () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
     const endFirst = node.replica.treeRpcs.beginOwnComparison();
     const endSecond = node.replica.treeRpcs.beginOwnComparison();
     endFirst();
     endFirst();
-    expect(await look(node, 'n2')).toMatchObject({ busy: true });
-    expect(await look(node, 'n1')).toMatchObject({ busy: false });
+    expect(await requestDigests(node, 'n2')).toMatchObject({ busy: true });
+    expect(await requestDigests(node, 'n1')).toMatchObject({ busy: false });
     endSecond();
-    expect(await look(node, 'n2')).toMatchObject({ busy: false });
+    expect(await requestDigests(node, 'n2')).toMatchObject({ busy: false });
   });
 
   test('returns no digests while its trees are rebuilt', async () => {
@@ -120,9 +135,12 @@ describe('a replica that another node compares with', () => {
     await disk.store.close();
     disk.indexLoadGate = new Promise(() => {});
     const node = await openTestReplica(disk);
-    expect(await look(node, 'n2')).toMatchObject({ kind: 'reply', ready: false });
-    expect(await step(node, 'n2')).toMatchObject({ kind: 'refused', code: 'UNAVAILABLE' });
-    const listed = await ask(node, 'keys', { from: 'n2', partition: PARTITION, segments: [1] });
+    expect(await requestDigests(node, 'n2')).toMatchObject({ kind: 'reply', ready: false });
+    expect(await requestSegments(node, 'n2')).toMatchObject({
+      kind: 'refused',
+      code: 'UNAVAILABLE',
+    });
+    const listed = await callRpc(node, 'keys', { from: 'n2', partition: PARTITION, segments: [1] });
     expect(listed).toMatchObject({ kind: 'refused', code: 'UNAVAILABLE' });
   });
 
@@ -131,13 +149,13 @@ describe('a replica that another node compares with', () => {
     const from = 'n2';
     const none = new Uint8Array(0);
     const answers = await Promise.all([
-      ask(node, 'digests', { from, partitions: new Uint8Array(31), combined: UNEQUAL }),
-      ask(node, 'segments', { from, partition: 256, groups: none, wide: false }),
-      ask(node, 'segments', { from, partition: 0, groups: Uint8Array.of(GROUPS), wide: false }),
-      ask(node, 'keys', { from, partition: -1, segments: [0] }),
-      ask(node, 'keys', { from, partition: 0, segments: [SEGMENTS] }),
-      ask(node, 'keys', { from, partition: 0, segments: [2, 1] }),
-      ask(node, 'keys', { from, partition: 0, segments: [] }),
+      callRpc(node, 'digests', { from, partitions: new Uint8Array(31), combined: OTHER_DIGEST }),
+      callRpc(node, 'segments', { from, partition: 256, groups: none, wide: false }),
+      callRpc(node, 'segments', { from, partition: 0, groups: Uint8Array.of(GROUPS), wide: false }),
+      callRpc(node, 'keys', { from, partition: -1, segments: [0] }),
+      callRpc(node, 'keys', { from, partition: 0, segments: [SEGMENTS] }),
+      callRpc(node, 'keys', { from, partition: 0, segments: [2, 1] }),
+      callRpc(node, 'keys', { from, partition: 0, segments: [] }),
     ]);
     expect(answers.map((answer) => 'message' in answer && answer.message.split(':')[0])).toEqual([
       'partitions',
@@ -160,7 +178,7 @@ describe('the keys of segments', () => {
     await fc.assert(
       fc.asyncProperty(spread, async (some) => {
         const asked = some.toSorted((a, b) => a - b);
-        const reply = await list(node, asked);
+        const reply = await requestKeys(node, asked);
         const wanted = KEYS.filter((key) => asked.includes(segmentOf(hash32(key))));
         expect(reply.listed).toBe(asked.length);
         expect(reply.keys.map(nameOf).sort()).toEqual(wanted.map(nameOf).sort());
@@ -183,12 +201,13 @@ describe('the keys of segments', () => {
     let asked = Array.from({ length: SEGMENTS }, (_, i) => i);
     const counts: number[] = [];
     while (asked.length > 0) {
-      const reply = await list(node, asked);
+      const reply = await requestKeys(node, asked);
       for (const key of reply.keys) listed.add(nameOf(key));
       asked = asked.slice(reply.listed);
       counts.push(reply.keys.length);
     }
     expect(listed).toEqual(new Set(keys.map(nameOf)));
+    // One response reads at most about 16 MiB of records.
     expect(counts).toEqual([16, 16, 8]);
   });
 
@@ -202,7 +221,8 @@ describe('the keys of segments', () => {
     let asked = Array.from({ length: SEGMENTS }, (_, i) => i);
     let replies = 0;
     while (asked.length > 0) {
-      const reply = await list(node, asked);
+      const reply = await requestKeys(node, asked);
+      // A response has at most 192 KiB of keys.
       expect(reply.keys.reduce((sum, key) => sum + key.length, 0)).toBeLessThan(200_000);
       expect(reply.listed).toBeGreaterThan(0);
       for (const key of reply.keys) listed.add(Buffer.from(key).toString());
@@ -219,7 +239,7 @@ describe('the keys of segments', () => {
     const key = KEYS[0] as Buffer;
     await fill(node, KEYS.slice(0, 3));
     await disk.store.batch().put(recordKey(key), Buffer.alloc(40, 1)).commit({ sync: true });
-    const { corrupt, keys } = await list(node, [segmentOf(hash32(key))]);
+    const { corrupt, keys } = await requestKeys(node, [segmentOf(hash32(key))]);
     expect(corrupt.map((one) => Buffer.from(one))).toEqual([key]);
     expect(keys).toEqual([]);
     expect(node.replica.corruptKeys).toHaveLength(1);

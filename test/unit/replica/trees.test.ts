@@ -30,14 +30,14 @@ describe('the trees of a replica', () => {
       },
       {
         weight: 1,
-        arbitrary: fc.record({ kind: fc.constantFrom('crash', 'walk', 'lost', 'written') }),
+        arbitrary: fc.record({ kind: fc.constantFrom('crash', 'finish load', 'lost', 'written') }),
       },
     );
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 1, maxLength: 14 }), async (steps) => {
         const disk = createFaultyDisk();
         let node: TestReplica = await openTestReplica(disk);
-        let pass: (() => void) | undefined;
+        let resumeLoad: (() => void) | undefined;
         for (const one of steps) {
           switch (one.kind) {
             case 'writes':
@@ -50,23 +50,24 @@ describe('the trees of a replica', () => {
             case 'written':
               disk.failNextCommit = one.kind;
               break;
-            case 'walk':
-              pass?.();
+            case 'finish load':
+              resumeLoad?.();
               disk.indexLoadGate = undefined;
               await node.time.runReady();
               break;
             case 'crash':
               await node.time.advance(5_000);
               await crash(disk);
-              // The next steps run while the walk has its snapshot, but has added nothing of it.
+              // The next steps run while the index load has its snapshot, but has not read from it
+              // yet.
               disk.indexLoadGate = new Promise((resolve) => {
-                pass = resolve;
+                resumeLoad = resolve;
               });
               node = await openTestReplica(disk);
           }
         }
         disk.failNextCommit = undefined;
-        pass?.();
+        resumeLoad?.();
         disk.indexLoadGate = undefined;
         await node.time.advance(5_000);
         expect(node.replica.trees.ready).toBe(true);
@@ -81,7 +82,7 @@ describe('the trees of a replica', () => {
   test('are equal on two replicas exactly if their records are equal', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(write), fc.array(write), async (some, others) => {
-        const held = async (writes: typeof some) => {
+        const storeAndRead = async (writes: typeof some) => {
           const disk = createFaultyDisk();
           const node = await openTestReplica(disk);
           for (const each of writes) node.replica.apply(applyCall(each.key, recordFor(each)), 0);
@@ -89,10 +90,10 @@ describe('the trees of a replica', () => {
           const cursor = disk.store.cursor(ALL_RECORDS);
           return { trees: node.replica.trees, records: await cursor.next(1_000) };
         };
-        const one = await held(some);
-        const other = await held(others);
-        const same = await held([...some, ...others].toReversed());
-        const both = await held([...some, ...others]);
+        const one = await storeAndRead(some);
+        const other = await storeAndRead(others);
+        const same = await storeAndRead([...some, ...others].toReversed());
+        const both = await storeAndRead([...some, ...others]);
         const differs =
           Buffer.compare(
             one.trees.combinedDigest(ALL_PARTITIONS),
@@ -112,6 +113,7 @@ describe('the trees of a replica', () => {
     const record = recordFor({ key: bytes('key'), atMs: 1, kind: 'put' });
     for (let partition = 0; partition < 256; partition++) {
       for (let segment = 0; segment < SEGMENTS; segment++) {
+        // A key hash has its partition in the top 8 bits, and its segment in the next 11.
         trees.replace((((partition << 24) | (segment << 13)) >>> 0) as KeyHash, undefined, record);
       }
     }
@@ -123,24 +125,24 @@ describe('the trees of a replica', () => {
     expect(trees.sizeBytes).toBeLessThan(8_000_000);
   });
 
-  test('know from when on a horizon could drop something, and never name too late a time', () => {
+  test('track the earliest time at which a horizon could drop a record, and never report too late a time', () => {
     const trees = new Trees();
     trees.markReady();
     const key = bytes('key');
     const keyHash = hashKey(key, false);
     const partition = partitionOf(keyHash);
-    const from = () => trees.dropTimes(partition).earliestMs;
-    expect(from()).toBe(Infinity);
+    const earliestDropMs = () => trees.dropTimes(partition).earliestMs;
+    expect(earliestDropMs()).toBe(Infinity);
     const gone = recordFor({ key, atMs: 5, kind: 'delete' });
     const expiring = recordFor({ key, atMs: 7, kind: 'expire' });
     trees.replace(keyHash, undefined, gone);
-    expect(from()).toBe(START_WALL_MS + 5);
+    expect(earliestDropMs()).toBe(START_WALL_MS + 5);
     trees.replace(keyHash, gone, expiring);
-    expect(from()).toBe(START_WALL_MS + 5);
+    expect(earliestDropMs()).toBe(START_WALL_MS + 5);
     trees.replace(keyHash, expiring, recordFor({ key, atMs: 8, kind: 'put' }));
-    expect(from()).toBe(Infinity);
+    expect(earliestDropMs()).toBe(Infinity);
     trees.replace(keyHash, undefined, expiring);
-    expect(from()).toBe(START_WALL_MS + 70);
+    expect(earliestDropMs()).toBe(START_WALL_MS + 70);
   });
 });
 

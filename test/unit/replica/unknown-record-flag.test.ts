@@ -6,9 +6,10 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import { createFaultyDisk } from './faulty-disk.js';
 import { applyOne, bytes, closeReplica, openTestReplica, readOne, recordOf } from './fixtures.js';
 
-test('a replica takes no record with a flag of a later release, and abstains if it holds one', async () => {
+test('a replica refuses a record with a flag of a later release, and treats a stored one as corrupt', async () => {
   const key = bytes('key');
   const later = Buffer.from(recordOf(key, 2));
+  // The flags follow the checksum. Set one that this release does not know, and fix the checksum.
   later[DIGEST_BYTES] = 64;
   writeHash64(later, DIGEST_BYTES, hashKey(key, false), later, 0);
   const disk = createFaultyDisk();
