@@ -8,7 +8,8 @@ const HANDLE_FRACTION = 1 / 5;
 /**
  * Keeps a store's tables and logs open until LevelDB has deleted them. LevelDB deletes files under
  * the lock that every read and write needs, and freeing a large file takes tens of milliseconds.
- * An open file loses only its name then. It is freed when it is closed here, without that lock.
+ * Deleting an open file only removes its name. Its space is freed when this class closes it,
+ * without that lock.
  */
 export class FileHolder {
   readonly #files = new Map<string, FileHandle>();

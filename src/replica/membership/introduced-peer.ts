@@ -2,15 +2,13 @@
 // handshake:
 //
 // 1. On each new connection, the transport exchanges a *greeting*. It reports the peer's cluster id
-//    (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
+// (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
 // 2. `#onConnected` starts the loop `#keepIntroducing`.
 // 3. `#introduce` sends an *introduction*: this node's state, and what it remembers of the peer.
 // 4. Once the peer responds that it is serving, `#servingIncarnation` is set and calls pass.
 // 5. A reconnect or a new incarnation of the peer starts over with `#startIntroducing`.
 //
-// An *incarnation* is an id that a node replaces with a later one whenever it loses data. A *commit
-// counter* numbers the batches that a node has written to its disk. Together, they are a node's
-// *progress*.
+// A node's *progress* is its incarnation together with its commit counter.
 
 import { KvError } from '../../core/errors.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';

@@ -155,7 +155,7 @@ export class MemberClaims {
   }
 
   /**
-   * Records a claim for a member that is silent at its known address. Returns true once the
+   * Records a claim for a member that does not respond at its known address. Returns true once the
    * claimant has waited long enough for the member to count as gone.
    *
    * Suppose that n2 has just restarted and not reconnected yet, and a process with an empty folder

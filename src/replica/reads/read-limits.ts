@@ -4,8 +4,8 @@ import type { KeyIndex } from '../cache/key-index.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
 
 /**
- * Derives the store's limits from the sizes of its records. There is no index while the store
- * opens.
+ * Derives the store's read limits from the record sizes in the key index. `getIndex` returns
+ * undefined while the store opens, because the index does not exist yet.
  */
 export function createReadLimits(
   plan: MemoryPlan,

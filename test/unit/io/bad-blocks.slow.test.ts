@@ -47,7 +47,9 @@ async function writeRound(kv: Kv<string>, expected: ExpectedValues, round: numbe
   await Promise.all(writes);
 }
 
-/** Expects every key to be right or refused as damaged, and returns the latter. Nothing is retried. */
+/**
+ * Expects every key to be right or refused as damaged, and returns the latter. Nothing is retried.
+ */
 async function refusedKeys(endpoint: string, expected: ExpectedValues): Promise<string[]> {
   const client = openUnaryClient(endpoint, PATIENT);
   const refused: string[] = [];

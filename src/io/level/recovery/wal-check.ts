@@ -12,7 +12,8 @@ import { findLogsToReplay } from './wal-links.js';
 type Verdict = 'intact' | 'damaged';
 
 /**
- * Changes no file. Rejects if the file system reports an error.
+ * Returns 'damaged' if the logs have lost an acknowledged write. Changes no file. Rejects if the
+ * file system reports an error.
  *
  * A loss of the newest writes, in whole batches, goes unnoticed as long as a usable log remains.
  * The files then look as they would after a crash or a failed write.
@@ -29,8 +30,8 @@ export async function inspectLogs(folder: string): Promise<Verdict> {
 
 /**
  * Only the last nonempty log may be torn, because LevelDB finishes a log before it starts the next.
- * No sequence number above `lastSequence` may be skipped: only a failed write does that, and the
- * store is then reopened before the next.
+ * No sequence number above `lastSequence` may be skipped: only a failed write skips numbers, and
+ * the store is reopened before any further write.
  */
 async function inspectInOrder(
   folder: string,
