@@ -1,3 +1,6 @@
+// The permission checks of a node, without a server. The caller has a certificate for the name
+// `shop`. The custom role `orders` may read one prefix.
+
 import { status } from '@grpc/grpc-js';
 import { expect, test, vi } from 'vitest';
 import { Revocations } from '../../../src/core/access/revocations.js';
@@ -49,7 +52,7 @@ test('a call on a connection that the node does not know reaches no handler', ()
   expect(get).not.toHaveBeenCalled();
 });
 
-test('until it has read the record, a node admits other nodes and serves no key', () => {
+test('until it has read the access record, a node admits other nodes and serves no key', () => {
   const guard = guardOf('node', () => undefined);
   expect(guard.checkMethod('Peer.Channel', 'node')).toBeUndefined();
   expect(guard.checkMethod('Cluster.Repair', 'audited')?.code).toBe('UNAVAILABLE');
@@ -71,7 +74,7 @@ test('a role may scan the range of a ping, and no other reserved range', () => {
   expect(guard.checkRange('scan', text(''), PING_RANGE.lt)?.code).toBe('FORBIDDEN');
 });
 
-test('a page is withheld if the right was lost while it was waited for', async () => {
+test('a page is withheld if the caller lost its permission while it waited for the page', async () => {
   let roles = reading('a');
   const coordinator = new FakeCoordinator();
   const backend = new GuardedBackend(
@@ -107,6 +110,7 @@ test('each range of a watch group is checked, and a change of the rules withhold
 });
 
 test('a revocation that was stored while clocks were ahead blocks no later change', () => {
+  // The stored revocation is an hour ahead of the node's clock, which is at 0.
   const revoked = { shop: new Date(3_600_000) };
   const value = text(JSON.stringify({ format: 1, revoked }));
   const after = JSON.stringify({ format: 1, revoked: { ...revoked, till: new Date(0) } });
@@ -121,7 +125,7 @@ test('a revocation that was stored while clocks were ahead blocks no later chang
   ]);
 });
 
-test('the record cannot be changed while a member would ignore it', () => {
+test('the access record cannot be changed while a member would ignore it', () => {
   const put = {
     record: text(''),
     options: { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABLE' as const },

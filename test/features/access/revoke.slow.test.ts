@@ -4,12 +4,13 @@ import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl } from '../../support/kvctl.js';
 
-test('revoking a removed member causes no warning, even after the others have restarted', async () => {
+test('revoke warns of an unknown name, but not of a removed member, even after the others have restarted', async () => {
   await using cluster = await InProcessCluster.start(3, { tls: true });
   const run = (words: string) =>
     kvctl(`--identity ${cluster.fileOf('n1')} --timeout 20s ${words}`, {
       endpoints: [cluster.node('n1').endpoint],
     });
+  // `cluster abort` changes nothing, but fails until the new cluster accepts membership changes.
   await eventually('members can change', async () => (await run('cluster abort')).code === 0);
   expect((await run('cluster remove n3')).code).toBe(0);
   await cluster.node('n3').stop();

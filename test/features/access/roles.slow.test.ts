@@ -1,3 +1,5 @@
+// What each role may do on a real node with TLS. `orders` and `slow` are custom roles.
+
 import { join } from 'node:path';
 import { Client, credentials, status, type StatusObject } from '@grpc/grpc-js';
 import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
@@ -25,8 +27,11 @@ const ROLES = {
   orders: { read: ['config/', 'election/seen'], write: ['orders/', 'lock/own', 'election/own'] },
   slow: { write: [''], perSecond: 1 },
 };
-/** `plain` is a client without TLS, which the node accepts too. */
+/**
+ * From the fewest rights to the most. `plain` is a client without TLS, which the node accepts too.
+ */
 const CALLERS = ['orders', 'reader', 'writer', 'admin', 'plain', 'node'];
+/** This caller, and all callers with more rights. */
 const from = (least: string): string[] => CALLERS.slice(CALLERS.indexOf(least));
 
 let cluster: InProcessCluster;
@@ -83,7 +88,7 @@ describe('each method of the proto', () => {
     'Kv/Delete': from('writer'),
     'Kv/Commit': from('writer'),
     'Kv/Outcome': from('writer'),
-    // What these two carry is judged item by item, as the tests below show.
+    // These two are checked item by item, as the tests below show.
     'Kv/Batch': CALLERS,
     'Kv/Channel': CALLERS,
     'Peer/Channel': from('plain'),
@@ -101,7 +106,7 @@ describe('each method of the proto', () => {
     'Cluster/SamplePartition': from('admin'),
     'Cluster/Slow': from('admin'),
     'Cluster/Events': from('admin'),
-    // The call that it carries is judged, as forwarding.slow.test.ts shows.
+    // The forwarded call is checked, as forwarding.slow.test.ts shows.
     'Cluster/Forward': CALLERS,
     'Admin/GetFaults': from('admin'),
     'Admin/SetFaults': from('admin'),
@@ -115,7 +120,7 @@ describe('each method of the proto', () => {
         const call = rawAs(role).makeBidiStreamRequest(path, requestSerialize, responseDeserialize);
         call.on('error', () => {}).resume();
         const requestId = { wallMs: Date.now(), writer: text(role.padEnd(8)) };
-        // So many callers would exceed the limit of snapshots, so they only let go of one.
+        // So many callers would exceed the limit of snapshots, so they only release one.
         if (name === 'Kv/Hold') call.write({ momentMs: 1, letGo: true });
         else if (name === 'Cluster/ChangeMembers') call.write({ kind: 'abort' });
         else if (name === 'Cluster/AnnounceStop') call.write({ intent: 'none' });
@@ -187,41 +192,44 @@ test.each([
   ['admin', 'a/', 'ok', 'ok'],
   ['node', 'n/', 'ok', 'ok'],
   ['plain', 'p/', 'ok', 'ok'],
-])('%s under %s: reads are %s, writes are %s', async (role, prefix, read, write) => {
-  await using root = await sdkAs(role);
-  const kv = root.namespace(prefix);
-  const key = text(`${prefix}unary`);
-  await unaryAs(role, async (unary) => {
-    const reads = [
-      kv.get('1'),
-      kv.get('1', { consistency: 'LINEARIZABLE' }),
-      collect(kv.scan({ pageSize: 1, reverse: true })),
-      collect(kv.watch(), 1),
-      collect(kv.election('e').observe(), 1),
-      unary.get(key),
-      unary.scan({ prefix: text(prefix) }),
-      unary.explain(key),
-      unary.explainLocal(key),
-    ];
-    expect(await Promise.all(reads.map(codeOf))).toEqual(reads.map(() => read));
-    const writes = [
-      kv.put('1', '1'),
-      kv.delete('2'),
-      kv.cas('3', { expect: 'absent' }, '1'),
-      kv.atomic('4', () => '1'),
-      kv.counter('5').add(1),
-      kv.lock('l').then((lock) => lock.release()),
-      kv
-        .election('e')
-        .campaign('me')
-        .then((term) => term.resign()),
-      unary.put(key, text('1')),
-      unary.delete(key),
-      unary.outcome(text(`${prefix}6`), { ...ZERO_VERSION, wallMs: Date.now() }),
-    ];
-    expect(await Promise.all(writes.map(codeOf))).toEqual(writes.map(() => write));
-  });
-});
+])(
+  'for %s under the prefix %s, reads are %s and writes are %s',
+  async (role, prefix, read, write) => {
+    await using root = await sdkAs(role);
+    const kv = root.namespace(prefix);
+    const key = text(`${prefix}unary`);
+    await unaryAs(role, async (unary) => {
+      const reads = [
+        kv.get('1'),
+        kv.get('1', { consistency: 'LINEARIZABLE' }),
+        collect(kv.scan({ pageSize: 1, reverse: true })),
+        collect(kv.watch(), 1),
+        collect(kv.election('e').observe(), 1),
+        unary.get(key),
+        unary.scan({ prefix: text(prefix) }),
+        unary.explain(key),
+        unary.explainLocal(key),
+      ];
+      expect(await Promise.all(reads.map(codeOf))).toEqual(reads.map(() => read));
+      const writes = [
+        kv.put('1', '1'),
+        kv.delete('2'),
+        kv.cas('3', { expect: 'absent' }, '1'),
+        kv.atomic('4', () => '1'),
+        kv.counter('5').add(1),
+        kv.lock('l').then((lock) => lock.release()),
+        kv
+          .election('e')
+          .campaign('me')
+          .then((term) => term.resign()),
+        unary.put(key, text('1')),
+        unary.delete(key),
+        unary.outcome(text(`${prefix}6`), { ...ZERO_VERSION, wallMs: Date.now() }),
+      ];
+      expect(await Promise.all(writes.map(codeOf))).toEqual(writes.map(() => write));
+    });
+  },
+);
 
 test('a lock and an election need the right to their own key', async () => {
   await using kv = await sdkAs('orders');
@@ -242,7 +250,7 @@ test('a place in the queue of a lock needs the right to write it', async () => {
   expect(await turnAt('election/seen')).toBe('no queue');
 });
 
-test('each item of a batch is judged by itself, and a refused one is not stored', async () => {
+test('each item of a batch is checked by itself, and a refused one is not stored', async () => {
   const keys = ['orders/a', 'config/a', 'orders/b'];
   await using kv = await sdkAs('orders');
   expect(await kv.batch(keys.map((key) => ({ type: 'put', key, value: '1' })))).toMatchObject([
@@ -332,6 +340,7 @@ test('each item of a batch counts against the rate of its role, and other roles 
   const [slow = [], other = []] = await Promise.all(
     ['slow', 'reader'].map((role) => unaryAs(role, (unary) => unary.batch(items))),
   );
+  // `slow` may make one call per second. The bound of 130 leaves room for a slow machine.
   expect(slow[0]?.code).toBeUndefined();
   expect(
     slow.filter(({ code, outcome }) => code === 'OVERLOADED' && outcome === 'none').length,

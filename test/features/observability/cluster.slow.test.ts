@@ -1,3 +1,6 @@
+// Traces, metrics and the diagnostic commands of kvctl, on three nodes in this process that export
+// their spans to a fake OTLP collector.
+
 import { Client, credentials, Metadata } from '@grpc/grpc-js';
 import { context, propagation, trace } from '@opentelemetry/api';
 import {
@@ -175,11 +178,12 @@ test.each<[string, Change]>([
       load: { ...load, peers: load.peers.map((peer) => ({ ...peer, repairedAgoMs: 720_001 })) },
     }),
   ],
-])('doctor finds in a changed status: %s', async (sentence, change) => {
+])('doctor reports "%s" if the status of n1 shows that problem', async (sentence, change) => {
   const look = await fetchClusterStatus(cluster.settings);
   const nodes = look.nodes.map((node) => {
     const report = node.report as NodeStatusReport;
     const changed = node.id === 'n1' ? change(report.load as LoadStatus) : {};
+    // Pretend that the nodes have run for over an hour.
     return { ...node, report: { ...report, uptimeMs: 4e6, ...changed } };
   });
   expect(JSON.stringify(collectFindings(look))).not.toContain(sentence);
@@ -220,16 +224,17 @@ test('doctor names a node that is over its memory setting', async () => {
   expect([namedAt(0), namedAt(1)]).toEqual([undefined, 'n1']);
 });
 
-test('a node among 100 has fewer than 2,000 series', async () => {
+test('in a cluster of 100, a node exports fewer than 2,000 series of metrics', async () => {
   const report = await cluster.node('n1').status();
   const series = formatNodeMetrics(report)
     .split('\n')
     .filter((line) => /^\w/.test(line));
   const forEachPeer = series.filter((line) => line.includes('"n2"')).length;
+  // This node has two peers, and would have 97 more.
   expect(series.length + 97 * forEachPeer).toBeLessThan(2_000);
 });
 
-test('doctor works for a reader, who may not probe, and names a certificate that ends', async () => {
+test('doctor works for a reader, who may not probe, and names a certificate that expires soon', async () => {
   await using secure = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
   const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
   const settings = { ...settingsFor(secure.endpoints), identity };

@@ -28,11 +28,12 @@ test('explain shows a stage while it is undecided, once it is decided, and no lo
     expect(undecided).toMatch(new RegExp(`^${id} +[-0-9a-f]{34} +n1 .*s +undecided$`, 'm'));
   expect(undecided).toMatch(/^n\d +yes +found /m);
   expect(undecided).toContain('after a restart it may need all');
-  await eventually('explain names the obstacle', async () =>
+  await eventually('explain says why the keys stay locked', async () =>
     (await kvctlTranscript('explain b', { endpoints })).includes('n3 cannot unlock its keys: '),
   );
   expect((await readStage(n3))?.ageMs).toBeGreaterThan(500);
 
+  // With a hung disk, n3 learns the decision but cannot release its stage.
   n3.disk.isHung = true;
   for (const node of nodes) node.inject({ dropTo: [] });
   await eventually(

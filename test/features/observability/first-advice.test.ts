@@ -1,3 +1,5 @@
+// The advice of `kvctl doctor`, for statuses that are derived from those of a healthy cluster.
+
 import { beforeAll, expect, test } from 'vitest';
 import { collectFindings } from '../../../cli/admin/findings/findings.js';
 import type {
@@ -32,6 +34,7 @@ function down(node: RespondingMember): ObservedMember {
   return { ...node, report: undefined, reason: 'connection refused' };
 }
 
+/** The member as an outdated duplicate: a replaced machine that still runs at the address old:1. */
 function copyOf(node: RespondingMember): RespondingMember {
   const reason = `n2 refuses it: it was elsewhere. ${REPLACED_NODE_ADVICE}`;
   const peers = node.report.peers.map((peer) => ({ ...peer, state: 'refused' as const }));
@@ -53,12 +56,12 @@ test('a replaced machine that answers for its successor is one failure, at its o
   ]);
 });
 
-test('the members whose addresses a copy withholds are not to be started', () => {
+test('doctor does not advise starting the members whose addresses a duplicate node withholds', () => {
   const nodes = [copyOf(n1), down(n2), down(n3)].map((node) => ({ ...node, address: NO_ADDRESS }));
   expect(failuresOf(...nodes)).toMatchObject([{ advice: expect.stringMatching(/^Stop it/) }]);
 });
 
-test('the first step of a node with an empty folder is the one that it names', () => {
+test('for a node with an empty folder, doctor repeats the advice in the status of that node', () => {
   const reason = 'its data folder is empty. Check its volume';
   const empty = [n2, n3].map((node) => saying(node, { state: 'waiting', reason, peers: [] }));
   expect(failuresOf(down(n1), ...empty).filter(({ node }) => node === 'n2')).toMatchObject([

@@ -14,7 +14,9 @@ beforeAll(async () => {
   real = await fetchClusterStatus(cluster.settings);
 });
 
-/** What fails among 100 nodes with the status of a real one, of which `silent` gives none. */
+/**
+ * Returns the failures that doctor finds among 100 copies of a real status. `silent` has no status.
+ */
 function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
   const { load: _, ...report } = (real.nodes[0] as RespondingMember).report;
   const members = IDS.map((id) => ({ id, address: id, zone: 'z' }));
@@ -48,7 +50,7 @@ test('a node that is cut off from 99 others is one finding', () => {
   ]);
 });
 
-test('a node that takes no connections is told with a few of its witnesses', () => {
+test('the finding about a node that accepts no connections names only a few of its peers', () => {
   expect(failuresOf(() => false, 'n150').map(({ sentence }) => sentence)).toEqual([
     'n150 accepts no new connections, but is still connected to n100, n101, n102 and 96 more (no answer).',
   ]);

@@ -5,7 +5,7 @@ import { Gateway } from '../../support/gateway.js';
 import { freePorts } from '../../support/ports.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
-test('the page of metrics has all that a real node and gateway export, with types and labels', async () => {
+test('metrics.md lists every metric that a real node and gateway export, with its type and labels', async () => {
   const [port] = await freePorts(1);
   await using cluster = await ProcessCluster.create(1);
   cluster.node().args = [...cluster.node().args, '--metrics-port', String(port)];

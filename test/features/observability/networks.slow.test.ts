@@ -1,3 +1,6 @@
+// kvctl when it cannot reach the members at their own addresses. A *tunnel* is one TCP proxy to the
+// cluster, like `kubectl port-forward`. A *trouble* is the code of a finding of `kvctl doctor`.
+
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
@@ -50,7 +53,7 @@ describe('a healthy cluster', () => {
   );
   afterAll(() => cluster[Symbol.asyncDispose]());
 
-  test('is seen whole through one tunnel, by every command', async () => {
+  test('is fully visible to every command through one tunnel', async () => {
     using tunnel = await openTunnel(cluster.endpoints);
     const run = tunnel.kvctl;
     await json(run, 'put k v --consistency ALL');
@@ -71,7 +74,7 @@ describe('a healthy cluster', () => {
     expect(findings.filter(({ fails }) => fails)).toEqual([]);
   });
 
-  test('is healthy if its addresses never answer here, or lead to another cluster', async () => {
+  test('has no findings even if its addresses are silent from here, or lead to another cluster', async () => {
     const silent = createServer((socket) => socket.on('error', () => {}).resume());
     await once(silent.listen(0, '127.0.0.1'), 'listening');
     await using other = await InProcessCluster.start(3, {
@@ -104,7 +107,7 @@ describe('a healthy cluster', () => {
     }
   });
 
-  test('that cannot forward is not blamed for what kvctl cannot reach', async () => {
+  test('whose nodes cannot forward has no findings, and kvctl asks for more endpoints', async () => {
     using forward = vi.spyOn(Forwarder.prototype, 'forward');
     forward.mockImplementation(() => {
       throw new KvError('INCOMPATIBLE', 'as a release without this method answers');
@@ -123,7 +126,7 @@ describe('a healthy cluster', () => {
     }
   });
 
-  test('is seen whole from so far away that a status takes seconds', async () => {
+  test('is fully visible from so far away that a status takes seconds', async () => {
     using tunnel = await openTunnel(cluster.endpoints);
     tunnel.requestDelayMs = tunnel.responseDelayMs = 800;
     expect(await json(tunnel.kvctl, 'cluster status')).toHaveLength(3);
@@ -139,7 +142,7 @@ test('through a tunnel, doctor names the node that the cluster has lost', async 
   await expect.poll(() => troubles(tunnel.kvctl), POLL).toEqual(['node-down n3']);
 });
 
-test('through a tunnel, a node that is down is no matter of endpoints, and is seen when it waits', async () => {
+test('through a tunnel, kvctl does not blame --endpoints for a node that is down, and shows its state once it restarts', async () => {
   await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
   const [n2, n3] = [cluster.node('n2'), cluster.node('n3')];
   using tunnel = await openTunnel(cluster.endpoints);

@@ -36,7 +36,7 @@ test('a duration is counted in the first bucket whose bound it does not exceed',
   fc.assert(law, { seed: 1, numRuns: 500 });
 });
 
-test('a bad minute hides no later one, and is forgotten after 15 more', () => {
+test('the slowest requests of one minute hide none of a later minute, and are forgotten after 15 more', () => {
   const slowest = new SlowestTracker(2);
   for (const tookMs of [700, 900, 800]) slowest.add({ tookMs });
   slowest.startNextMinute();
@@ -77,6 +77,7 @@ test('a new error is not hidden by repeats of the one before', () => {
   const { log } = idleObserver({ clock: { wallMs: () => 0, monotonicMs: () => 0 } });
   for (const cause of 'aaaaaaaabcdefg')
     log.error({ event: 'disk.failed', err: new Error(cause) }, '');
+  // Five of the eight identical errors, and the six others.
   expect(log.list()).toHaveLength(5 + 6);
 });
 
@@ -84,6 +85,7 @@ test('errors that all differ cannot flood the log', () => {
   let nowMs = 0;
   const { log } = idleObserver({ clock: { wallMs: () => 0, monotonicMs: () => nowMs } });
   for (; nowMs < 20_000; nowMs += 100) log.error({ event: 'request.defect' }, `at ${nowMs}`);
+  // Two windows of 10 seconds, each with at most 50 lines.
   expect(log.list()).toHaveLength(2 * 50);
 });
 

@@ -1,3 +1,6 @@
+// More than five replicas need the feature `nine-replicas`. Once a data folder requires that
+// feature, an earlier release refuses to open it.
+
 import { expect, test } from 'vitest';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { NEEDS_KEY } from '../../../src/replica/store/meta.js';
@@ -30,7 +33,7 @@ function upgradedFolders({ world }: ChangingCluster): string[] {
     .map(({ id }) => id);
 }
 
-test('finalizing, five replicas and a dry run with six all keep the way back', () =>
+test('finalizing, five replicas and a dry run with six all leave a downgrade possible', () =>
   withChangingCluster({ spares: 0 }, async (sim) => {
     await sim.node('n1').finalizer.finalize([], sim.deadlineOn('n1'));
     await sim.change(replicating(5));

@@ -93,8 +93,8 @@ function crowd() {
   return { time, closed, begun, arrive };
 }
 
-describe('strangers', () => {
-  test('have 5 s each', async () => {
+describe('unauthenticated connections', () => {
+  test('are closed after 5 s', async () => {
     const { time, closed, arrive } = crowd();
     arrive('a', 1);
     await time.advance(4_999);
@@ -103,14 +103,14 @@ describe('strangers', () => {
     expect(closed).toEqual(['a 0']);
   });
 
-  test('of one address have 64 places, and push out only their own oldest', () => {
+  test('are limited to 64 per address, and evict only the oldest of their own address', () => {
     const { closed, arrive } = crowd();
     arrive('honest', 1);
     arrive('a', 66);
     expect(closed).toEqual(['a 0', 'a 1']);
   });
 
-  test('have 256 places, and a few addresses cannot push out another one', () => {
+  test('are limited to 256 in all, and those of a few addresses cannot evict that of another', () => {
     const { closed, arrive } = crowd();
     arrive('honest', 1);
     for (const address of 'abcdefgh') arrive(address, 100);
@@ -127,7 +127,7 @@ describe('strangers', () => {
     expect(closed.filter((name) => !name.startsWith('a'))).toEqual([]);
   });
 
-  test('in a crowd get through even if handshakes are slow, and stalled ones leave room', async () => {
+  test('at the limit evict one that still waits for its handshake, and not a slow handshake', async () => {
     const { time, closed, arrive } = crowd();
     arrive('a', 64, true);
     await time.advance(4_000);

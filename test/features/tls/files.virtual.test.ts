@@ -44,7 +44,7 @@ afterEach(() => {
 });
 
 describe('the folder of a CA', () => {
-  test('has private files that tell a node all but its data folder', () => {
+  test('has files that only their owner can read, and that give a node every setting but its data folder', () => {
     for (const name of ['ca', 'n1', 'admin'])
       expect(statSync(fileOf(name)).mode & 0o777).toBe(0o600);
     const config = loadConfig({
@@ -86,7 +86,7 @@ describe('the folder of a CA', () => {
     expect(parseMemberEndpoints(read('n4'))).toBe('127.0.0.1:1,[::1]:2,localhost:3,localhost:4');
   });
 
-  test('renews what is in the last third of its life, and old and new files trust each other', async () => {
+  test('renews certificates in the last third of their lifetime, and old and new files trust each other', async () => {
     await CaFolder.open(prod).add('shop', 'writer', 30 * DAY_MS);
     const [key] = blocksOf('shop');
     const now = vi.spyOn(Date, 'now');
@@ -103,11 +103,12 @@ describe('the folder of a CA', () => {
     expect([trusts(shop, n1), trusts(n1, shop)]).toEqual([true, true]);
   });
 
-  test('counts the life of a certificate from its last renewal, however many there were', async () => {
+  test('counts the lifetime of a certificate from its last renewal, however many there were', async () => {
     await CaFolder.open(prod).add('shop', 'writer', 30 * DAY_MS);
     const now = vi.spyOn(Date, 'now');
     for (let renewals = 0; renewals < 10; renewals++) {
       const renewedAtMs = Date.now();
+      // Of 30 days, renewal is due from day 20, and warnings start on day 24.
       const warnsOnDay = (day: number) =>
         expiresSoon(read('shop').holder, renewedAtMs + day * DAY_MS);
       expect([warnsOnDay(23), warnsOnDay(25)]).toEqual([false, true]);
@@ -143,7 +144,7 @@ describe('the folder of a CA', () => {
     expect(revocations.findRejectionReason(read('admin').holder)).toBeUndefined();
   });
 
-  test('makes a certificate valid at once that a clock had put into the future', async () => {
+  test('renews a certificate that a wrong clock had dated in the future so that it is valid at once', async () => {
     const now = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 100 * DAY_MS);
     await CaFolder.open(prod).add('shop', 'writer');
     now.mockRestore();

@@ -11,7 +11,7 @@ import { untilState } from '../../support/readiness.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { askAs } from '../../support/unary-calls.js';
 
-// The tests tell one story, on one folder.
+// These tests run in order, and share one CA folder and one cluster.
 const cwd = tempFolder();
 const prod = join(cwd, 'prod');
 const nodes: RunningNode[] = [];
@@ -57,7 +57,7 @@ test('a node is certified for a new address, and keeps its zone', async () => {
   await untilState([{ id: 'n1', status: () => node.status() }], 'serving');
 });
 
-test('cluster add takes address and zone from the identity of the node, wherever that lies', async () => {
+test('cluster add takes address and zone from the identity of the node, without access to the CA folder', async () => {
   await CaFolder.open(prod).add('n2', 'node', undefined, { id: 'n2', address: at[1]!, zone: 'b' });
   await start('n2');
   copyFileSync(join(prod, 'admin.pem'), join(cwd, 'admin.pem'));
@@ -66,7 +66,7 @@ test('cluster add takes address and zone from the identity of the node, wherever
   expect(JSON.parse(stdout)).toMatchObject({ members: [{}, { address: at[1], zone: 'b' }] });
 });
 
-test('a node that is no member is revoked without a doubt about its name', async () => {
+test('revoking a certified node that is not a member gives no warning about its name', async () => {
   await CaFolder.open(prod).add('n3', 'node', undefined, { id: 'n3', address: at[2]!, zone: 'c' });
   expect((await succeeds('revoke n3 --identity prod/admin.pem')).stderr).not.toContain('warning');
 });
@@ -91,7 +91,7 @@ test('renewing skips revoked names, also the admin, and drops former members', a
   });
 });
 
-test('without a cluster it renews with a warning, and a new CA leaves former members behind', async () => {
+test('without a cluster it renews with a warning, and a new CA issues no files for former members', async () => {
   await Promise.all(nodes.map((node) => node.stop()));
   const renew = ['cert', 'renew', '--new-ca', '--in', prod, '--timeout', '100ms'];
   const { code, stderr } = await kvctl(renew);

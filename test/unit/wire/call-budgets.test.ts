@@ -1,3 +1,7 @@
+// How a node's gRPC server keeps calls within its memory budget. The server is real, and the
+// coordinator is a fake that can hold calls unanswered. The stored key `large` has a value of
+// `VALUE_BYTES`, and the small gets use the one-byte key `k`.
+
 import { EventEmitter, once } from 'node:events';
 import { constants, createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
@@ -25,13 +29,14 @@ const codesOf = ({ answers }: RawChannel) => answers.map(({ code }) => codeFromW
 
 const answered = ({ answers }: RawChannel) => answers.reduce((n, { more }) => n + 1 + more, 0);
 
-const KNOWN: RecordSizes = {
+/** Record sizes that know the size of `large` in advance. */
+const KNOWN_SIZES: RecordSizes = {
   maxEntryBytes: VALUE_BYTES,
   sizeOf: ({ length }: Uint8Array) => (length > 1 ? VALUE_BYTES : 0),
 };
 
-/** A node with room for work on four values, two for a connection, and 80 in buffers. */
-async function stage(sizes = KNOWN, links: PeerLink[] = []) {
+/** Starts a node that can work on four large values, two per connection, and buffer 80. */
+async function startNode(sizes = KNOWN_SIZES, links: PeerLink[] = []) {
   const [callBytes, connectionBytes, bufferBytes] = [
     4 * VALUE_BYTES,
     2 * VALUE_BYTES,
@@ -55,20 +60,21 @@ async function stage(sizes = KNOWN, links: PeerLink[] = []) {
     greet(channel);
     return channel;
   };
-  const openRawly = (): RawConnection => {
+  const openHttp2 = (): RawConnection => {
     const connection = new RawConnection(node.endpoint);
     closers.push(() => connection.session.destroy());
     return connection;
   };
-  const isEmpty = () => node.server.budgets().callBytes + node.server.budgets().bufferBytes === 0;
-  return { ...node, open, openRawly, isEmpty };
+  const isBudgetEmpty = () =>
+    node.server.budgets().callBytes + node.server.budgets().bufferBytes === 0;
+  return { ...node, open, openHttp2, isBudgetEmpty };
 }
 
 test.each([
   ['gets', getOf],
   ['puts', putOf],
-])('large %s of many channels start as they have room, and all succeed', async (_, callOf) => {
-  const { coordinator, open } = await stage();
+])('large %s of many channels start as memory becomes free, and all succeed', async (_, callOf) => {
+  const { coordinator, open } = await startNode();
   coordinator.hold = true;
   const channels = idsTo(6).map(open);
   for (const channel of channels) for (const id of idsTo(5)) send(channel, callOf(id));
@@ -78,6 +84,7 @@ test.each([
   await until(() => coordinator.held.length >= 5);
   expect(coordinator.held.filter(({ key }) => key.length > 1)).toHaveLength(4);
   await until(() => {
+    // At most four large calls and the small one run at a time.
     expect(coordinator.held.length).toBeLessThanOrEqual(5);
     coordinator.release();
     return channels.every((channel) => answered(channel) === 5);
@@ -86,7 +93,7 @@ test.each([
 });
 
 test('a call that is cancelled or times out while it waits is answered, and never starts', async () => {
-  const { coordinator, open } = await stage();
+  const { coordinator, open } = await startNode();
   coordinator.hold = true;
   const channel = open();
   send(channel, getOf(1), getOf(2), getOf(3), { ...getOf(4), timeoutMs: 1 });
@@ -101,12 +108,12 @@ test('a call that is cancelled or times out while it waits is answered, and neve
 });
 
 test.each([
-  ['read no answers', frameOf(...idsTo(50).map(getOf))],
+  ['read no responses', frameOf(...idsTo(50).map(getOf))],
   ['stop in the middle of a frame', frameOf(putOf(1)).subarray(0, 400_000)],
 ])('channels that %s keep nobody waiting, and stay connected', async (_, bytes) => {
-  const { server, open, openRawly, isEmpty } = await stage();
-  const stalled = idsTo(8).map(openRawly);
-  for (const connection of stalled) connection.channel(bytes);
+  const { server, open, openHttp2, isBudgetEmpty } = await startNode();
+  const blocked = idsTo(8).map(openHttp2);
+  for (const connection of blocked) connection.channel(bytes);
   await until(() => server.budgets().bufferBytes >= 8 * 400_000 && !server.budgets().callBytes);
   const { memoryWaits } = server.budgets();
   const channel = open();
@@ -117,29 +124,29 @@ test.each([
   expect(new Set(codesOf(channel))).toEqual(new Set([undefined]));
   expect(server.budgets().memoryWaits).toBe(memoryWaits);
   expect(server.clients()).toHaveLength(9);
-  for (const { session } of stalled) session.destroy();
-  await until(isEmpty);
+  for (const { session } of blocked) session.destroy();
+  await until(isBudgetEmpty);
 });
 
-test('when buffers are full, stalled channels are evicted, and a slow upload is not', async () => {
-  const { server, coordinator, openRawly } = await stage();
+test('when buffers are full, channels that make no progress are evicted, and a slow upload is not', async () => {
+  const { server, coordinator, openHttp2 } = await startNode();
   const upload = frameOf(putOf(1));
-  const slow = openRawly().channel(upload.subarray(0, 1_000));
-  const stalled = idsTo(100).map(openRawly);
-  for (const [i, connection] of stalled.entries()) {
+  const slow = openHttp2().channel(upload.subarray(0, 1_000));
+  const blocked = idsTo(100).map(openHttp2);
+  for (const [i, connection] of blocked.entries()) {
     slow.write(upload.subarray(1_000 + i, 1_001 + i));
     await new Promise(
       (sent) => void connection.channel(Buffer.of()).write(upload.subarray(0, -1), sent),
     );
   }
-  await until(() => stalled[0]?.session.destroyed === true);
+  await until(() => blocked[0]?.session.destroyed === true);
   slow.write(upload.subarray(1_100));
   await until(() => coordinator.executed.length === 1);
   expect(server.budgets().bufferBytes).toBeLessThanOrEqual(80 * VALUE_BYTES);
 });
 
-test('reads of unknown size start at once, and those whose answers have no room are repeated', async () => {
-  const { server, coordinator, open, isEmpty } = await stage(NO_SIZES);
+test('reads of unknown size start at once, and those whose responses do not fit are repeated', async () => {
+  const { server, coordinator, open, isBudgetEmpty } = await startNode(NO_SIZES);
   coordinator.hold = true;
   const channel = open();
   send(channel, ...idsTo(50).map(getOf));
@@ -149,24 +156,25 @@ test('reads of unknown size start at once, and those whose answers have no room 
   expect(server.budgets().bufferBytes).toBeLessThan(10 * VALUE_BYTES);
   await until(() => answered(channel) === 50);
   expect(channel.answers.every(({ record }) => record.length === RECORD.length)).toBe(true);
-  await until(isEmpty);
+  await until(isBudgetEmpty);
 });
 
-test('unary calls that read no answers delay only their own connection', async () => {
-  const { server, coordinator, openRawly, isEmpty } = await stage();
+test('unary calls whose responses are not read delay only their own connection', async () => {
+  const { server, coordinator, openHttp2, isBudgetEmpty } = await startNode();
   const request = asMessage(v1.GetRequest.encode({ key: text('large') }).finish());
   const get = (connection: RawConnection) => connection.call(KV_SERVICE.get.path).end(request);
-  const stalled = openRawly();
-  for (const _ of idsTo(20)) get(stalled);
+  const blocked = openHttp2();
+  for (const _ of idsTo(20)) get(blocked);
+  // Two of the 20 calls fit the connection's limit.
   await until(() => server.budgets().memoryWaits >= 18);
-  expect(await statusOf(get(openRawly()))).toBe(0);
+  expect(await statusOf(get(openHttp2()))).toBe(0);
   expect(coordinator.executed).toHaveLength(3);
-  stalled.session.destroy();
-  await until(isEmpty);
+  blocked.session.destroy();
+  await until(isBudgetEmpty);
 });
 
 test('a watch that has waited long for its page gets a new timeout if it is repeated', async () => {
-  const { server, coordinator, open } = await stage(NO_SIZES);
+  const { server, coordinator, open } = await startNode(NO_SIZES);
   const page = {
     kind: 'page' as const,
     entries: [{ key: text('large'), record: RECORD }],
@@ -193,7 +201,7 @@ test('a watch that has waited long for its page gets a new timeout if it is repe
   expect(new Set(codesOf(channel))).toEqual(new Set([undefined]));
 });
 
-test('a forwarded stream counts until it is read', async () => {
+test('the responses of a forwarded stream count as buffer bytes until the client reads them', async () => {
   const member = createServer().on('stream', (stream) => {
     stream.on('error', () => {}).respond({ 'content-type': 'application/grpc' });
     for (const _ of idsTo(4)) stream.write(asMessage(RECORD));
@@ -202,35 +210,36 @@ test('a forwarded stream counts until it is read', async () => {
   onTestFinished(() => void member.close());
   const address = `127.0.0.1:${(member.address() as AddressInfo).port}`;
   const link = { nodeId: 'n2', address, state: { kind: 'connected' } } as PeerLink;
-  const { server, openRawly, isEmpty } = await stage(KNOWN, [link]);
+  const { server, openHttp2, isBudgetEmpty } = await startNode(KNOWN_SIZES, [link]);
   const request = v1.ForwardRequest.encode({ node: 'n2', method: CLUSTER_SERVICE.verify.path });
-  const call = openRawly().call(CLUSTER_SERVICE.forward.path).end(asMessage(request.finish()));
+  const call = openHttp2().call(CLUSTER_SERVICE.forward.path).end(asMessage(request.finish()));
   await until(() => server.budgets().bufferBytes === 4 * RECORD.length);
   call.resume();
-  await until(isEmpty);
+  await until(isBudgetEmpty);
 });
 
 const UNARY_PUT = asMessage(
   v1.PutRequest.encode({ key: text('large'), value: Buffer.alloc(VALUE_BYTES) }).finish(),
 );
 
-test('a burst of large unary requests beyond the buffers is read in turn, and all succeed', async () => {
-  const { server, coordinator, endpoint, isEmpty } = await stage();
+test('a burst of large unary requests beyond the buffers is read one after another, and all succeed', async () => {
+  const { server, coordinator, endpoint, isBudgetEmpty } = await startNode();
   coordinator.hold = true;
   const client = openUnaryClient(endpoint, { timeoutMs: 60_000 });
   onTestFinished(() => client.close());
   const puts = idsTo(75).map(() => client.put(text('large'), Buffer.alloc(2 * VALUE_BYTES)));
+  // At most two of the 75 requests proceed without waiting.
   await until(() => server.budgets().memoryWaits >= 73 && coordinator.held.length === 1);
   expect(server.budgets().bufferBytes).toBeLessThan(20 * VALUE_BYTES);
   coordinator.hold = false;
   coordinator.release();
   expect(await Promise.all(puts)).toHaveLength(75);
-  await until(isEmpty);
+  await until(isBudgetEmpty);
 });
 
 test('large unary requests that end while they wait leave nothing behind', async () => {
-  const { server, openRawly, isEmpty } = await stage();
-  const connection = openRawly();
+  const { server, openHttp2, isBudgetEmpty } = await startNode();
+  const connection = openHttp2();
   const begin = (bytes: Buffer, headers = {}) => {
     const call = connection.call(KV_SERVICE.put.path, headers);
     call.write(bytes);
@@ -244,16 +253,17 @@ test('large unary requests that end while they wait leave nothing behind', async
   const late = begin(UNARY_PUT, { 'grpc-timeout': '100m' }).end();
   expect(await statusOf(late)).toBe(status.DEADLINE_EXCEEDED);
   for (const call of ahead) call.close(constants.NGHTTP2_CANCEL);
-  await until(isEmpty);
+  await until(isBudgetEmpty);
 });
 
-test('a connection with too many large unary requests is refused, and no other', async () => {
-  const { openRawly, isEmpty } = await stage();
-  const slow = openRawly();
+test('a connection with too many large unary requests is refused, while other connections are served', async () => {
+  const { openHttp2, isBudgetEmpty } = await startNode();
+  const slow = openHttp2();
+  // Each request counts with its 64 KiB window, and 160 exceed a quarter of the buffers.
   const calls = idsTo(160).map(() => slow.call(KV_SERVICE.put.path));
   for (const call of calls) call.write(UNARY_PUT.subarray(0, 100));
   expect(await Promise.race(calls.map(statusOf))).toBe(status.RESOURCE_EXHAUSTED);
-  expect(await statusOf(openRawly().call(KV_SERVICE.put.path).end(UNARY_PUT))).toBe(0);
+  expect(await statusOf(openHttp2().call(KV_SERVICE.put.path).end(UNARY_PUT))).toBe(0);
   slow.session.destroy();
-  await until(isEmpty);
+  await until(isBudgetEmpty);
 });

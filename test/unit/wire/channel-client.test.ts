@@ -1,3 +1,6 @@
+// The client side of a channel, over real gRPC, against a server that sends only the frames that a
+// test gives it (raw-server.ts). With `echo`, that server responds to every call at once.
+
 import { createServer, type AddressInfo } from 'node:net';
 import { queryObjects } from 'node:v8';
 import { afterEach, describe, expect, test } from 'vitest';
@@ -102,16 +105,16 @@ function sendAll(channel: ChannelClient, count: number, make = () => new TestCal
 const allSettled = (calls: readonly TestCall[]) => () => calls.every((call) => call.hasEnded);
 
 describe('calls on a channel', () => {
-  test('calls of one turn share a frame', async () => {
+  test('calls of one event loop turn share a frame', async () => {
     const { channel, server } = await open({ echo: true });
     const calls = sendAll(channel, 100);
     await until(allSettled(calls));
     expect(calls.every((call) => call.answer !== undefined)).toBe(true);
-    // The greeting and a single frame with all calls.
+    // The hello and a single frame with all calls.
     expect(server.frames.length).toBe(2);
   });
 
-  test('a call waits for the end of the turn only while another one is in flight', async () => {
+  test('a call waits for the end of the event loop turn only while another one is in flight', async () => {
     let turnsWaitedFor = 0;
     const timers: Timers = {
       ...systemTimers,
@@ -142,7 +145,7 @@ describe('calls on a channel', () => {
     expect(server.frames.length).toBe(2);
   });
 
-  test('answers may come in any order', async () => {
+  test('responses may arrive in any order', async () => {
     const { channel, server } = await open();
     const calls = sendAll(channel, 10, () => new TestCall());
     await until(() => server.calls().length === 10);
@@ -188,7 +191,7 @@ describe('calls on a channel', () => {
     }
   });
 
-  test('a call that times out fails as sent, and a late answer is ignored', async () => {
+  test('a call that times out fails as sent, and a late response is ignored', async () => {
     const { channel, server } = await open();
     const late = new TestCall(text('k'), 30);
     const patient = new TestCall();
@@ -244,12 +247,12 @@ describe('calls on a channel', () => {
   });
 });
 
-describe('a stream that pushes back', () => {
+describe('a channel whose stream applies backpressure', () => {
   test('keeps further calls in the queue, and reports them as not sent if the channel breaks', async () => {
     const { channel, server } = await open();
     const stream = server.streams[0];
     stream?.pause();
-    // 64 MiB is more than the windows of HTTP/2, the stream's buffer and our own limit hold
+    // 60 MB is more than the windows of HTTP/2, the stream's buffer and our own limit hold
     // together.
     const calls = sendAll(channel, 60, () => new TestCall(new Uint8Array(1_000_000)));
     await until(() => calls.filter((call) => call.written).length >= 1);
@@ -263,7 +266,7 @@ describe('a stream that pushes back', () => {
     expect(calls.every((call) => call.failure?.code === 'UNAVAILABLE')).toBe(true);
   });
 
-  test('goes on when it drains', async () => {
+  test('sends the queued calls once the stream drains', async () => {
     const { channel, server } = await open({ echo: true });
     server.streams[0]?.pause();
     const calls = sendAll(channel, 20, () => new TestCall(new Uint8Array(500_000)));
@@ -274,8 +277,8 @@ describe('a stream that pushes back', () => {
   });
 });
 
-describe('calls that fail while a stream pushes back', () => {
-  test('are dropped before it drains', async () => {
+describe('calls that time out in the queue during backpressure', () => {
+  test('are freed without waiting for the stream to drain', async () => {
     const { channel, server } = await open();
     server.streams[0]?.pause();
     const large = sendAll(channel, 60, () => new TestCall(new Uint8Array(1_000_000)));
@@ -291,13 +294,15 @@ describe('calls that fail while a stream pushes back', () => {
       for (let i = 0; i < 500; i++) channel.send(new Countable(text('k'), 1));
       await until(() => ended === wave * 500);
     }
+    // Of 15,000 calls, the queue may keep about 1,024 finished ones, plus two for each call in
+    // flight.
     const kept = queryObjects(Countable, { format: 'count' });
     expect(kept).toBeLessThan(3_000);
   });
 });
 
-describe('a channel that breaks', () => {
-  test('fails sent calls with an unknown outcome, and reconnects', async () => {
+describe('a channel', () => {
+  test('that breaks fails its sent calls with an unknown outcome, and reconnects', async () => {
     const { channel, server, states } = await open();
     const calls = sendAll(channel, 5);
     await until(() => server.calls().length === 5);
@@ -334,7 +339,7 @@ describe('a channel that breaks', () => {
     await until(() => channel.open);
   });
 
-  test('gives up a node that never greets, and tries again', async () => {
+  test('gives up on a node that never sends its welcome, and tries again', async () => {
     const server = await startRawServer({ silent: true });
     closers.push(() => server.close());
     // Shortens only the greeting timeout, from seconds to milliseconds.

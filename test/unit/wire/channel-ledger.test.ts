@@ -38,7 +38,7 @@ function admit(ledger: ChannelLedger, bytes: number): LedgerEntry {
   return call;
 }
 
-/** What can happen to a channel, in any order. */
+/** Returns the events that can happen to a channel, as methods that may be called in any order. */
 function openChannel(budget: ByteBudget) {
   let isClosed = false;
   const ledger = openLedger(budget, () => (isClosed = true));
@@ -67,6 +67,7 @@ describe('the ledger of a channel', () => {
     const step = fc.tuple(
       fc.nat(2),
       fc.constantFrom('call', 'call', 'part', 'respond', 'cancel', 'flush', 'written', 'flow'),
+      // Sizes around the 1 KiB up to which calls never wait, and below and above the budget.
       fc.constantFrom(0, 1_024, 1_025, 70_000, 500_000),
     );
     fc.assert(
@@ -77,6 +78,7 @@ describe('the ledger of a channel', () => {
           const budget = new ByteBudget({ ...LIMITS, bufferBytes });
           const channels = [0, 1, 2].map(() => openChannel(budget));
           for (const [index, action, bytes] of steps) channels[index]?.[action](bytes);
+          // Drain: each round completes one more call of every channel.
           for (let round = 0; round <= steps.length; round++) {
             for (const action of ['part', 'respond', 'flush', 'written', 'flow'] as const)
               for (const channel of channels) channel[action](0);
@@ -134,7 +136,7 @@ describe('the ledger of a channel', () => {
     },
   );
 
-  test('pauses while a large write waits, which the flush of the one before it starts', () => {
+  test('pauses while a large write waits for memory, and resumes when a flush lets that write start', () => {
     const ledger = openLedger();
     const [first, second] = [admit(ledger, 100_000), admit(ledger, 100_000)];
     ledger.complete(first, 0);

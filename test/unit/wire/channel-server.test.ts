@@ -1,3 +1,6 @@
+// The server side of a channel. Most tests send raw frames to a real gRPC server whose coordinator
+// is a fake that can hold calls unanswered. Tests that need exact timing use `openChannel` instead.
+
 import { once } from 'node:events';
 import { connect } from 'node:http2';
 import { connect as connectTcp } from 'node:net';
@@ -55,7 +58,9 @@ beforeEach(() => {
   node.coordinator.held.length = 0;
 });
 
-/** A channel whose host never answers by itself. */
+/**
+ * Opens a `ServerChannel` without a network. Its host responds only when the test calls `respond`.
+ */
 function openChannel(timers: Timers) {
   const started: number[] = [];
   const sender = { commitCounter: 1, incarnations: { incarnation: Buffer.alloc(8), known: [] } };
@@ -125,7 +130,7 @@ describe('a channel of a node', () => {
     expect(() => widenReceiveWindow(gone)).not.toThrow();
   });
 
-  test('greets, and answers several calls in one frame', async () => {
+  test('sends a welcome, and responds to several calls in one frame', async () => {
     node.coordinator.records.set('k', recordOf('k', 'v', 3));
     const channel = openRaw(client);
     greet(channel);
@@ -144,7 +149,7 @@ describe('a channel of a node', () => {
     expect(channel.status?.code).toBe(0);
   });
 
-  test('sends an answer at once unless another one may join it', async () => {
+  test('sends a response at once, unless another running call may share its frame', async () => {
     const turns: (() => void)[] = [];
     const timers: Timers = { ...systemTimers, turn: (action) => turns.push(action) };
     const { written, receive, respond } = openChannel(timers);
@@ -166,8 +171,9 @@ describe('a channel of a node', () => {
     expect([answered(), turns.length]).toEqual([[1, 2, 3], 0]);
   });
 
-  test('does not start a waiting write while it answers that the write is canceled', () => {
+  test('does not start a write that waits for memory while it is canceling that write', () => {
     const { sender, started, budget, receive, respond } = openChannel(systemTimers);
+    // Another client makes memory scarce, so that write 2 must wait behind write 1.
     const otherClient = new ByteAccount(budget, () => {});
     otherClient.chargeBuffer(SMALL_MEMORY.bufferBytes * 0.6);
     const calls = new FrameWriter();
@@ -179,7 +185,8 @@ describe('a channel of a node', () => {
     ])
       calls.addCall(call);
     calls.toGrpcChunks().forEach(receive);
-    // The channel's next charge would start write 2. New incarnations cause one: an early frame.
+    // Now memory is free, so the next change of the budget would start write 2. New incarnations
+    // cause such a change during the cancellation: they force out the frame with response 3.
     otherClient.close();
     respond(3);
     sender.incarnations = { ...sender.incarnations };
@@ -238,7 +245,7 @@ describe('a channel of a node', () => {
     await until(() => node.coordinator.cancelled.length === before + 2);
   });
 
-  test('refuses single calls without affecting others', async () => {
+  test('refuses malformed calls without affecting the others in their frame', async () => {
     const channel = openRaw(client);
     greet(channel);
     const bad: v1.Call.$Properties[] = [
@@ -280,7 +287,7 @@ describe('a channel of a node', () => {
     channel.stream.cancel();
   });
 
-  test('stops reading when too much is unanswered, and goes on later', async () => {
+  test('stops reading while too many calls are in flight, and resumes later', async () => {
     node.coordinator.hold = true;
     const before = node.coordinator.executed.length;
     const channel = openRaw(client);
@@ -290,6 +297,7 @@ describe('a channel of a node', () => {
     for (let first = 1; first <= count; first += frameOf) {
       send(channel, ...Array.from({ length: frameOf }, (_, i) => ({ ...GET, id: first + i })));
     }
+    // The server pauses at 8,192 calls (`PAUSE_AT_CALLS`).
     await until(() => node.coordinator.held.length >= 8_192);
     // The server pauses only at the end of a frame, and some more frames are on their way by then.
     for (let turn = 0; turn < 50; turn++) await new Promise((resolve) => setImmediate(resolve));
@@ -305,7 +313,7 @@ describe('a channel of a node', () => {
 });
 
 describe('an unexpected error in one call', () => {
-  test('is answered as INTERNAL with an unknown outcome, and the channel goes on', async () => {
+  test('fails that call with INTERNAL and an unknown outcome, and the channel stays open', async () => {
     const { coordinator } = node;
     const channel = openRaw(client);
     greet(channel);
@@ -321,7 +329,7 @@ describe('an unexpected error in one call', () => {
   });
 });
 
-describe('a greeting', () => {
+describe('a hello', () => {
   const facts = welcomeOf();
 
   test('must be in the first frame, and in no other', async () => {
@@ -353,6 +361,7 @@ describe('a greeting', () => {
       'node n1 belongs to cluster "test", node n2 to "other": the names differ ("test" here); ' +
         'the members differ (n1/z1, n2/z2 here, n1/z1 there); the replication factors differ (2 here, 3 there)',
     );
+    // 9 is the gRPC status FAILED_PRECONDITION.
     expect(channel.status?.code).toBe(9);
   });
 
@@ -426,8 +435,8 @@ describe('a server that stops', () => {
   });
 });
 
-describe('what tools expect of any gRPC server', () => {
-  test('health can be watched', async () => {
+describe('the standard gRPC health service', () => {
+  test('streams each change of a status to its watchers', async () => {
     const { Watch } = healthService as unknown as Record<string, RawMethod>;
     const seen: unknown[] = [];
     const watch = client.makeServerStreamRequest(

@@ -86,8 +86,8 @@ function bytesOf(part: unknown): string | undefined {
   return data === undefined ? undefined : Buffer.from(data).toString('hex');
 }
 
-describe('a value is decoded as it was encoded:', () => {
-  test('versions, through 64-bit fields as numbers', () => {
+describe('encoding and then decoding', () => {
+  test('preserves versions, whose 64-bit fields are read as numbers', () => {
     fc.assert(
       fc.property(versions, (version) => {
         const bytes = v1.Version.encode(versionToWire(version)).finish();
@@ -97,7 +97,7 @@ describe('a value is decoded as it was encoded:', () => {
     );
   });
 
-  test('receipts', () => {
+  test('preserves receipts', () => {
     fc.assert(
       fc.property(receipts, (receipt) => {
         const bytes = v1.Receipt.encode(receiptToWire(receipt)).finish();
@@ -107,7 +107,7 @@ describe('a value is decoded as it was encoded:', () => {
     );
   });
 
-  test('pages of scans', () => {
+  test('preserves pages of scans', () => {
     fc.assert(
       fc.property(
         entries,
@@ -132,14 +132,14 @@ describe('a value is decoded as it was encoded:', () => {
     );
   });
 
-  test('levels, and 0 is the default', () => {
+  test('preserves consistency levels, and reads 0 as QUORUM', () => {
     for (const level of CONSISTENCY_LEVELS) {
       expect(requireConsistency(consistencyToWire(level))).toBe(level);
     }
     expect(requireConsistency(0)).toBe('QUORUM');
   });
 
-  test('errors, through status and trailers', () => {
+  test('preserves errors, which travel in the gRPC status and trailers', () => {
     const codes = Object.keys(ERROR_CODES) as ErrorCode[];
     fc.assert(
       fc.property(
@@ -194,6 +194,7 @@ describe('malformed input', () => {
   });
 
   test('an extended header without the expiry that it is flagged to have is refused', () => {
+    // A header of 25 bytes, whose flags at offset 8 announce an expiry time of 6 more bytes.
     const record = new Uint8Array(31);
     record[8] = 2;
     expect(decodeNodePage(pageWith(record)).entries).toHaveLength(1);
@@ -218,7 +219,7 @@ describe('malformed input', () => {
     );
   });
 
-  test('text that is not UTF-8 is no message', () => {
+  test('a message with text that is not UTF-8 is refused', () => {
     // Field 9 of a call is the zone. Its text here is a single continuation byte.
     expect(() => v1.Call.decode(Buffer.from([0x4a, 1, 0x80]))).toThrow();
   });
@@ -262,7 +263,7 @@ describe('the numbers of error codes', () => {
     expect(codeFromWire(4_711 as v1.ErrorCode)).toBe('INTERNAL');
   });
 
-  test('a status of gRPC itself has the outcome that the caller assumes', () => {
+  test('are absent from a status of gRPC itself, which gets the outcome that the caller assumes', () => {
     const failure = { code: grpcStatus.UNAVAILABLE, details: 'gone', metadata: new Metadata() };
     expect(fromGrpcStatus(failure, 'host:1', 'unknown')).toMatchObject({
       code: 'UNAVAILABLE',

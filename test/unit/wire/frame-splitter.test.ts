@@ -12,15 +12,15 @@ function messageOf(text: string): Buffer {
   return Buffer.concat([Buffer.of(0, 0, 0, 0, text.length), Buffer.from(text)]);
 }
 
-/** What a listener hears when these chunks arrive. */
-function heardOf(chunks: readonly Buffer[]): string[] {
-  const heard: string[] = [];
+/** Returns the frames and errors that a splitter reports for these chunks. */
+function splitFrames(chunks: readonly Buffer[]): string[] {
+  const reported: string[] = [];
   const frames = new FrameSplitter(MAX_BYTES, {
-    onFrame: (parts) => heard.push(Buffer.from(joinChunks(parts)).toString()),
-    onTooLarge: (problem) => heard.push(problem),
+    onFrame: (parts) => reported.push(Buffer.from(joinChunks(parts)).toString()),
+    onTooLarge: (problem) => reported.push(problem),
   });
   for (const chunk of chunks) frames.push(chunk);
-  return heard;
+  return reported;
 }
 
 describe('frames that bypass grpc-js', () => {
@@ -30,15 +30,15 @@ describe('frames that bypass grpc-js', () => {
     for (let first = 0; first <= all.length; first++) {
       for (let second = first; second <= all.length; second++) {
         const chunks = [all.subarray(0, first), all.subarray(first, second), all.subarray(second)];
-        expect(heardOf(chunks)).toEqual(texts);
+        expect(splitFrames(chunks)).toEqual(texts);
       }
     }
-    expect(heardOf([...all].map((byte) => Buffer.of(byte)))).toEqual(texts);
+    expect(splitFrames([...all].map((byte) => Buffer.of(byte)))).toEqual(texts);
   });
 
-  test('end at the prefix of one that is too large', () => {
+  test('are no longer delivered once a prefix announces a frame that is too large', () => {
     const large = messageOf('x'.repeat(MAX_BYTES + 1));
-    expect(heardOf([messageOf('a'), large.subarray(0, 5), messageOf('b')])).toEqual([
+    expect(splitFrames([messageOf('a'), large.subarray(0, 5), messageOf('b')])).toEqual([
       'a',
       'a frame of 21 bytes, the limit is 20',
     ]);
@@ -55,7 +55,7 @@ describe('the HTTP/2 stream below a channel', () => {
   afterAll(() => node.server.close(500));
 
   test.each([
-    ['is found by the server', compressionAlgorithms.identity, true],
+    ['is used directly by the server', compressionAlgorithms.identity, true],
     ['is left to grpc-js if the client compresses', compressionAlgorithms.gzip, false],
   ])('%s', async (_, algorithm, isBypassed) => {
     const client = new Client(node.endpoint, credentials.createInsecure(), {

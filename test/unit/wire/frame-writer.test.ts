@@ -1,3 +1,5 @@
+// The hand-written frame encoder and decoder must agree with the code that protobufjs generates.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_CALL_OPTIONS, type RareOptions } from '../../../src/io/messages/link.js';
@@ -10,7 +12,7 @@ import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { hasRareOptions } from '../../../src/wire/messages/call-options.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 
-// Lengths around the point where their own encoding gets longer.
+// Lengths and numbers include the boundaries at which their varint needs one more byte.
 const bytes = fc
   .oneof(
     fc.nat(40),
@@ -80,7 +82,7 @@ const answer: fc.Arbitrary<v1.Answer.$Properties> = fc.record(
   { requiredKeys: [] },
 );
 
-describe('a frame', () => {
+describe('an encoded frame', () => {
   test('of calls equals that of the generated encoder, whatever its initial size', () => {
     fc.assert(
       fc.property(fc.array(call, { maxLength: 5 }), fc.nat(2_000), (calls, roomBytes) => {
@@ -133,15 +135,16 @@ function fieldsOf(value: unknown): unknown {
   return fields;
 }
 
-function cutAt(whole: Uint8Array, places: readonly number[]): Uint8Array[] {
-  const ends = [...places.map((place) => place % (whole.length + 1)), whole.length];
+/** Splits the bytes into chunks at these offsets, which wrap around. */
+function cutAt(whole: Uint8Array, offsets: readonly number[]): Uint8Array[] {
+  const ends = [...offsets.map((offset) => offset % (whole.length + 1)), whole.length];
   return ends
     .sort((a, b) => a - b)
     .map((end, i) => Buffer.from(whole.subarray(ends[i - 1] ?? 0, end)))
     .filter((chunk) => chunk.length > 0);
 }
 
-/** A frame with one call, whose fields are given in hexadecimal. */
+/** A frame with one call, whose fields are given in hexadecimal, and the cancelled id 9. */
 function frameOf(fields: string): Buffer {
   const body = Buffer.from(fields.replaceAll(' ', ''), 'hex');
   return Buffer.concat([Buffer.of(18, body.length), body, Buffer.of(24, 9)]);
@@ -188,9 +191,9 @@ describe('a decoded frame', () => {
       closing: fc.boolean(),
     } satisfies EachFieldOf<v1.AnswerFrame.$Properties>);
     fc.assert(
-      fc.property(frame, fc.array(fc.nat()), (fields, places) => {
+      fc.property(frame, fc.array(fc.nat()), (fields, offsets) => {
         const encoded = v1.AnswerFrame.encode(fields).finish();
-        const decoded = decodeAnswerFrame(cutAt(encoded, places));
+        const decoded = decodeAnswerFrame(cutAt(encoded, offsets));
         expect(fieldsOf(decoded)).toEqual(fieldsOf(v1.AnswerFrame.decode(encoded)));
       }),
       { seed },
@@ -216,6 +219,7 @@ describe('a decoded frame', () => {
     ['a negative kind', '10 ffffffffffffffffff01'],
     ['a field twice', '08 05 22 01 61 22 00'],
   ])('may have %s', (_, fields) => {
+    // `08 07` sets the call's id to 7.
     const encoded = frameOf(`${fields} 08 07`);
     const frame = decodeCallFrame(encoded);
     expect(frame).toMatchObject({ calls: [{ id: 7 }], cancelled: [9] });
@@ -240,23 +244,24 @@ describe('a decoded frame', () => {
     ['calls', (frame: Buffer) => decodeCallFrame(frame).calls],
     ['answers', (frame: Buffer) => decodeAnswerFrame([frame]).answers],
   ])('is refused if it has more %s than fit into 256 KiB', (name, decode) => {
+    // A message that has only the id 1 takes four bytes.
     const smallest = Buffer.of(18, 2, 8, 1);
     const full = Buffer.alloc(256 * 1024, smallest);
     expect(decode(full).length).toBe(65_536);
     expect(() => decode(Buffer.concat([full, smallest])).length).toThrow(`over 65536 ${name}`);
   });
 
-  test('is refused before a batch of 4 MiB has become two million empty views', () => {
+  test('is refused early if its batch lists millions of empty keys and records', () => {
     const body = Buffer.alloc(4 * 1024 * 1024, Buffer.of(10, 0));
     expect(() => decodeMore(body).length).toThrow('over 65536 keys and records');
   });
 
   test('has a Buffer only for a field that spans chunks, and that Buffer is a copy', () => {
     const start = Buffer.from(ANSWERS).indexOf('record');
-    for (let place = 1; place < ANSWERS.length; place++) {
-      const chunks = cutAt(ANSWERS, [place]);
+    for (let offset = 1; offset < ANSWERS.length; offset++) {
+      const chunks = cutAt(ANSWERS, [offset]);
       const { record } = decodeAnswerFrame(chunks).answers[0] as v1.Answer;
-      const isCopy = place >= start && place < start + 'record'.length;
+      const isCopy = offset >= start && offset < start + 'record'.length;
       for (const chunk of chunks) chunk.fill(0);
       expect(record).toStrictEqual(isCopy ? Buffer.from('record') : new Uint8Array(6));
     }

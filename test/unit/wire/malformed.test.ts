@@ -1,4 +1,4 @@
-import { Client, credentials } from '@grpc/grpc-js';
+import { Client, credentials, status } from '@grpc/grpc-js';
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
@@ -43,7 +43,9 @@ describe('malformed input', () => {
           for (const frame of frames) channel.stream.write(Buffer.from(frame));
           channel.stream.end();
           const error = await endOf(channel);
-          expect([0, 3, 9]).toContain(channel.status?.code);
+          expect([status.OK, status.INVALID_ARGUMENT, status.FAILED_PRECONDITION]).toContain(
+            channel.status?.code,
+          );
           expect(error.code).not.toBe('TIMED_OUT');
         },
       ),
@@ -70,7 +72,7 @@ describe('malformed input', () => {
           channel.stream.write(bytes.subarray(0, length));
           channel.stream.end();
           await endOf(channel);
-          expect([0, 3]).toContain(channel.status?.code);
+          expect([status.OK, status.INVALID_ARGUMENT]).toContain(channel.status?.code);
         },
       ),
       { numRuns: 60, seed: 8 },
@@ -83,7 +85,7 @@ describe('malformed input', () => {
     channel.stream.write(greeting);
     channel.stream.write(Buffer.alloc(5 * 1024 * 1024));
     await endOf(channel);
-    expect(channel.status?.code).toBe(8);
+    expect(channel.status?.code).toBe(status.RESOURCE_EXHAUSTED);
     await stillServes();
   });
 

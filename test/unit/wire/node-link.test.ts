@@ -1,3 +1,5 @@
+// The SDK's link against a real gRPC server, whose coordinator is a fake.
+
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
@@ -34,6 +36,7 @@ const linker = createGrpcLinker({
   random: systemRandom,
 });
 
+/** A call that records its responses. It is a get unless it has a record or a `kind`. */
 class Attempt implements NodeCall {
   readonly options: CallOptions;
   readonly fresh = true;
@@ -89,7 +92,7 @@ beforeEach(() => {
 });
 
 describe("the SDK's link to a node", () => {
-  test('opens with what the node says of its cluster', () => {
+  test('opens with the welcome of the node', () => {
     expect(link.welcome).toEqual(welcomeOf());
     expect(states).toMatchObject([{ kind: 'open', welcome: welcomeOf() }]);
     const [state] = states;
@@ -120,7 +123,7 @@ describe("the SDK's link to a node", () => {
     expect(await absent.answer()).toMatchObject({ code: undefined, record: undefined });
   });
 
-  test('carries compare-and-sets and questions about outcomes, with their results', async () => {
+  test('carries compare-and-sets and outcome queries, with their results', async () => {
     const send = async (attempt: Attempt): Promise<NodeResponse> => {
       link.send(attempt);
       return attempt.answer();
@@ -147,7 +150,7 @@ describe("the SDK's link to a node", () => {
     expect(await send(ask)).toMatchObject({ result: RESULT_CODES.applied, version: done.version });
   });
 
-  test('names what shadows a put', async () => {
+  test('returns the header of the record that shadows a put', async () => {
     const newer = recordOf('s', 'newer', 9);
     node.coordinator.records.set('s', newer);
     const put = new Attempt(text('s'), recordOf('s', 'older', 8));
@@ -177,7 +180,7 @@ describe("the SDK's link to a node", () => {
     });
   });
 
-  test('cancels a call by the call itself', async () => {
+  test('cancels a call on the node, and ends it only once', async () => {
     node.coordinator.hold = true;
     const put = new Attempt(text('k'), recordOf('k', 'v', 7));
     link.send(put);
@@ -189,7 +192,7 @@ describe("the SDK's link to a node", () => {
     link.cancel(put);
   });
 
-  test('scans and pings', async () => {
+  test('carries scans and pings', async () => {
     const entries = [{ key: text('a'), record: recordOf('a', '1', 1) }];
     node.coordinator.nextPage = { kind: 'page', entries, token: text('t') };
     const request = {

@@ -75,10 +75,10 @@ describe('a node of a later release', () => {
     const status = v1.NodeStatus.encode({ ...statusToWire(STATUS), state: 'later' }).finish();
     expect(statusFromWire(v1.NodeStatus.decode(status)).state).toBe('later');
     expect(receiptFromWire({ replicas: [{ result: 'later' }] }).replicas[0]?.result).toBe('later');
-    const rumour = { nodeId: 'n3', address: 'n3:1', generation: 1 };
+    const update = { nodeId: 'n3', address: 'n3:1', generation: 1 };
     expect(
-      gossipUpdatesFromWire([{ ...rumour, status: UNKNOWN_NUMBER }, rumour], 'rumours'),
-    ).toEqual([{ ...rumour, status: 'alive' }]);
+      gossipUpdatesFromWire([{ ...update, status: UNKNOWN_NUMBER }, update], 'rumours'),
+    ).toEqual([{ ...update, status: 'alive' }]);
   });
 });
 

@@ -1,3 +1,5 @@
+// A `PeerLink` from n2 to a real gRPC server, n1, whose replica is a fake.
+
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
@@ -36,6 +38,7 @@ const PING = { from: 'n9', gossipUpdates: [] };
 
 const EMPTY = new Uint8Array(0);
 
+/** Serves as a write or a read, and records each response with its slot. */
 class Attempt implements ApplyCall, ReadCall {
   readonly keyHash: KeyHash;
   readonly placementVersion = 7;
@@ -92,7 +95,7 @@ async function node(options: FakeNodeOptions = {}): Promise<FakeNode> {
   return started;
 }
 
-async function pair(
+async function connectToNode(
   options: Partial<PeerLinkOptions> = {},
   nodeOptions: FakeNodeOptions = {},
 ): Promise<{ peer: PeerLink; remote: FakeNode }> {
@@ -119,13 +122,14 @@ test('a node that is stopping asks no seed, and starts no timer for it', async (
   expect(answer).toMatchObject({ kind: 'unreachable' });
 });
 
-test('a member that was down is dialled as soon as it greets, and not after the pause', async () => {
+test('a member that was down is dialed as soon as it connects to this node, without waiting for the backoff', async () => {
   const listen = `127.0.0.1:${(await freePorts(1))[0]}`;
+  // With these timers, a backoff never ends.
   const never: Timers = { ...systemTimers, after: () => () => {} };
   const back = link(listen, { timers: never });
   await until(() => back.state.reason.includes('refused'));
   await node({ listen });
-  // Every fake node is n1, so the link stands for one to the n2 that greets.
+  // Every fake node calls itself n1. Relabel the link as one to n2, which then connects to `own`.
   const own = await node({ links: [Object.assign(back, { nodeId: 'n2' })] });
   link(own.endpoint);
   await until(() => back.connected);
@@ -134,7 +138,7 @@ test('a member that was down is dialled as soon as it greets, and not after the 
 
 describe('a replica over the wire', () => {
   test('applies a record as it was given', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     const attempt = new Attempt(text('k'), recordOf('k', 'v', 5));
     peer.apply(attempt, 2);
     expect(attempt.applied).toEqual([]);
@@ -151,7 +155,7 @@ describe('a replica over the wire', () => {
   });
 
   test('reports the newer record that it keeps', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     const newer = recordOf('k', 'newer', 9);
     remote.replica.records.set('k', newer);
     const attempt = new Attempt(text('k'), recordOf('k', 'older', 5), 5_000, 'copy');
@@ -162,7 +166,7 @@ describe('a replica over the wire', () => {
   });
 
   test('reads records, headers and absence', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     const record = recordOf('k', 'v', 5);
     remote.replica.records.set('k', record);
     const found = new Attempt(text('k'));
@@ -180,7 +184,7 @@ describe('a replica over the wire', () => {
   });
 
   test('carries a value of 1 MiB both ways', async () => {
-    const { peer } = await pair();
+    const { peer } = await connectToNode();
     const record = recordOf('k', 'x'.repeat(1_048_576), 5);
     const attempt = new Attempt(text('k'), record);
     peer.apply(attempt, 0);
@@ -193,8 +197,8 @@ describe('a replica over the wire', () => {
     expect(answer?.kind === 'found' && Buffer.compare(answer.record ?? EMPTY, record)).toBe(0);
   });
 
-  test('scans and pings', async () => {
-    const { peer, remote } = await pair();
+  test('serves scans and pings', async () => {
+    const { peer, remote } = await connectToNode();
     const request: ReplicaScan = {
       gte: text('a'),
       lt: text('z'),
@@ -237,7 +241,7 @@ describe('a replica over the wire', () => {
   });
 
   test('exchanges gossip with pings', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     const told: GossipUpdate = {
       nodeId: 'n3',
       address: 'h:3',
@@ -253,8 +257,8 @@ describe('a replica over the wire', () => {
     expect(remote.replica.pings).toEqual([{ from: 'n2', gossipUpdates: [told] }]);
   });
 
-  test('reads fences along with records, headers and absence', async () => {
-    const { peer, remote } = await pair();
+  test('returns its horizon with every read, and receives the horizon of a copy', async () => {
+    const { peer, remote } = await connectToNode();
     const horizon = Buffer.alloc(16, 3);
     const record = recordOf('k', 'v', 5);
     remote.replica.records.set('k', record);
@@ -283,8 +287,8 @@ describe('a replica over the wire', () => {
   });
 
   test('promises a ballot with its record, or names the ballot that the next one must exceed', async () => {
-    const { peer, remote } = await pair();
-    const [record, horizon] = [recordOf('k', 'v', 5), Buffer.from('fence of 16 byte')];
+    const { peer, remote } = await connectToNode();
+    const [record, horizon] = [recordOf('k', 'v', 5), Buffer.from('horizon 16 bytes')];
     remote.replica.records.set('k', record);
     const ballot = Buffer.from('ballot: 16 bytes');
     const attempt = new Attempt(text('k'), recordOf('k', 'v', 5), 5_000, 'accept');
@@ -339,8 +343,8 @@ describe('a replica over the wire', () => {
     });
   });
 
-  test('carries every kind of ask, with its sender', async () => {
-    const { peer, remote } = await pair();
+  test('serves background RPCs, and fails only the RPC whose request or response is invalid', async () => {
+    const { peer, remote } = await connectToNode();
     const deadlineMs = systemClock.monotonicMs() + 5_000;
     const self = { incarnation: Uint8Array.from(text('12345678')), commitCounter: 5 };
     expect(await peer.callRpc('introduce', { nodeId: 'n2', ...self }, deadlineMs)).toEqual(
@@ -354,6 +358,7 @@ describe('a replica over the wire', () => {
       kind: 'introduce',
       request: { nodeId: 'n2', ...self },
     });
+    // One character more than a name may have.
     const probe = { target: 'n'.repeat(301) };
     expect(await peer.callRpc('probe', probe, deadlineMs)).toEqual({
       kind: 'refused',
@@ -362,6 +367,7 @@ describe('a replica over the wire', () => {
     });
     remote.replica.reply = {
       kind: 'reply',
+      // Larger than a frame may be.
       keys: [Buffer.alloc(4_200_000)],
       headers: [Buffer.alloc(25)],
       corrupt: [],
@@ -378,16 +384,16 @@ describe('a replica over the wire', () => {
   });
 });
 
-describe('what frames tell about their sender', () => {
+describe('the state that a node reports in its frames', () => {
   const LATER: Incarnations = {
     incarnation: Uint8Array.from(text('22345678')),
     known: [{ nodeId: 'n3', incarnation: Uint8Array.from(text('32345678')) }],
   };
-  const cut = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
+  const NO_INJECTED_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 
   test("is reported once, before the connection opens and before the frame's answers", async () => {
     const told: string[] = [];
-    const { peer, remote } = await pair({
+    const { peer, remote } = await connectToNode({
       onIncarnations: ({ incarnation, known }) =>
         told.push(`incarnation ${Buffer.from(incarnation).toString()} knows ${known.length}`),
       onState: ({ kind }) => told.push(kind),
@@ -406,9 +412,9 @@ describe('what frames tell about their sender', () => {
     );
   });
 
-  test('names the incarnation of each answer, even within one turn', async () => {
+  test('names the incarnation of each answer, even within one event loop turn', async () => {
     const incarnations: string[] = [];
-    const { peer, remote } = await pair({
+    const { peer, remote } = await connectToNode({
       onIncarnations: ({ incarnation }) => incarnations.push(Buffer.from(incarnation).toString()),
     });
     remote.replica.hold = true;
@@ -427,9 +433,9 @@ describe('what frames tell about their sender', () => {
     expect(incarnations).toEqual(['12345678', 'answer', '22345678', 'answer']);
   });
 
-  test('keeps its order when the node stops in the turn of an answer', async () => {
+  test('does not give a queued response a newer incarnation when the node stops', async () => {
     const told: string[] = [];
-    const { peer, remote } = await pair({
+    const { peer, remote } = await connectToNode({
       onIncarnations: ({ incarnation }) => told.push(Buffer.from(incarnation).toString()),
     });
     remote.replica.hold = true;
@@ -448,15 +454,15 @@ describe('what frames tell about their sender', () => {
   test('is held back while a fault drops everything from the node, and reported afterwards', async () => {
     const faults = new InjectedFaults();
     const incarnations: Incarnations[] = [];
-    const { peer, remote } = await pair({
+    const { peer, remote } = await connectToNode({
       faults,
       onIncarnations: (heard) => incarnations.push(heard),
     });
-    faults.settings = { ...cut, dropFrom: ['n1'] };
+    faults.settings = { ...NO_INJECTED_FAULTS, dropFrom: ['n1'] };
     remote.replica.incarnations = LATER;
     await peer.ping(PING, systemClock.monotonicMs() + 30);
     expect(incarnations.length).toBe(1);
-    faults.settings = cut;
+    faults.settings = NO_INJECTED_FAULTS;
     await peer.ping(PING, systemClock.monotonicMs() + 5_000);
     expect(incarnations[1]).toEqual(LATER);
   });
@@ -464,7 +470,7 @@ describe('what frames tell about their sender', () => {
 
 describe('failures of a replica over the wire', () => {
   test('keep the code and message of the replica', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     const deadlineMs = systemClock.monotonicMs() + 5_000;
     for (const kind of ['refused', 'failed'] as const) {
       remote.replica.failure = { kind, code: 'STORE_FAILED', message: `${kind} it` };
@@ -479,7 +485,7 @@ describe('failures of a replica over the wire', () => {
   });
 
   test('a timeout leaves the outcome unknown', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     remote.replica.hold = true;
     const attempt = new Attempt(text('k'), recordOf('k', 'v', 5), 20);
     peer.apply(attempt, 0);
@@ -491,7 +497,7 @@ describe('failures of a replica over the wire', () => {
   });
 
   test('a broken channel fails sent calls as unknown, and others as unreachable', async () => {
-    const { peer, remote } = await pair();
+    const { peer, remote } = await connectToNode();
     remote.replica.hold = true;
     const sent = new Attempt(text('k'), recordOf('k', 'v', 5));
     peer.apply(sent, 0);
@@ -525,18 +531,19 @@ describe('failures of a replica over the wire', () => {
   });
 });
 
-function soon(): Attempt {
+/** A write whose deadline is only 30 ms away. */
+function shortLivedWrite(): Attempt {
   return new Attempt(text('k'), recordOf('k', 'v', 5), 30);
 }
 
 describe('injected faults', () => {
-  const cut = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
+  const NO_INJECTED_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 
   test('calls to a node that is cut off wait for their deadline', async () => {
     const faults = new InjectedFaults();
-    const { peer, remote } = await pair({ faults });
-    faults.settings = { ...cut, dropTo: ['n1'] };
-    const attempt = soon();
+    const { peer, remote } = await connectToNode({ faults });
+    faults.settings = { ...NO_INJECTED_FAULTS, dropTo: ['n1'] };
+    const attempt = shortLivedWrite();
     peer.apply(attempt, 0);
     await until(() => attempt.applied.length > 0);
     expect(attempt.applied).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
@@ -545,14 +552,14 @@ describe('injected faults', () => {
 
   test('answers of a node are dropped if everything from it is', async () => {
     const faults = new InjectedFaults();
-    const { peer, remote } = await pair({ faults });
-    faults.settings = { ...cut, dropFrom: ['n1'] };
-    const attempt = soon();
+    const { peer, remote } = await connectToNode({ faults });
+    faults.settings = { ...NO_INJECTED_FAULTS, dropFrom: ['n1'] };
+    const attempt = shortLivedWrite();
     peer.apply(attempt, 0);
     await until(() => attempt.applied.length > 0);
     expect(attempt.applied).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
     expect(remote.replica.records.size).toBe(1);
-    faults.settings = cut;
+    faults.settings = NO_INJECTED_FAULTS;
     const healed = new Attempt(text('k'), recordOf('k', 'v', 6));
     peer.apply(healed, 0);
     await until(() => healed.applied.length > 0);
@@ -561,15 +568,15 @@ describe('injected faults', () => {
 
   test('the other side drops calls and answers too', async () => {
     const faults = new InjectedFaults();
-    const { peer, remote } = await pair({}, { faults });
-    faults.settings = { ...cut, dropFrom: ['n2'] };
-    const unheard = soon();
+    const { peer, remote } = await connectToNode({}, { faults });
+    faults.settings = { ...NO_INJECTED_FAULTS, dropFrom: ['n2'] };
+    const unheard = shortLivedWrite();
     peer.apply(unheard, 0);
     await until(() => unheard.applied.length > 0);
     expect(unheard.applied).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
     expect(remote.replica.applied.length).toBe(0);
-    faults.settings = { ...cut, dropTo: ['n2'] };
-    const unanswered = soon();
+    faults.settings = { ...NO_INJECTED_FAULTS, dropTo: ['n2'] };
+    const unanswered = shortLivedWrite();
     peer.apply(unanswered, 0);
     await until(() => unanswered.applied.length > 0);
     expect(unanswered.applied).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
@@ -578,8 +585,8 @@ describe('injected faults', () => {
 
   test('delays hold calls back', async () => {
     const faults = new InjectedFaults();
-    const { peer } = await pair({ faults });
-    faults.settings = { ...cut, delayMs: 40 };
+    const { peer } = await connectToNode({ faults });
+    faults.settings = { ...NO_INJECTED_FAULTS, delayMs: 40 };
     const startedMs = systemClock.monotonicMs();
     await peer.ping(PING, startedMs + 5_000);
     expect(systemClock.monotonicMs() - startedMs).toBeGreaterThanOrEqual(39);

@@ -1,3 +1,5 @@
+// The errors that a client reports when a proxy responds instead of a node.
+
 import { once } from 'node:events';
 import { createServer as createHttp2Server, constants, type ServerHttp2Stream } from 'node:http2';
 import { createServer, type AddressInfo, type Server } from 'node:net';
@@ -36,7 +38,7 @@ function linkTo(endpoint: string) {
 }
 
 /** Expects that a link and a unary call both fail with this text, and that the link tries again. */
-async function expectTold(endpoint: string, text: string, code = 'UNAVAILABLE'): Promise<void> {
+async function expectFailure(endpoint: string, text: string, code = 'UNAVAILABLE'): Promise<void> {
   const told = { code, message: `${endpoint}: ${text}` };
   const { states } = linkTo(endpoint);
   await until(() => states.length > 0);
@@ -51,13 +53,16 @@ test.each([
   [504, {}, 'a proxy answered HTTP 504 Gateway Timeout'],
   [429, {}, 'a proxy answered HTTP 429 Too Many Requests'],
   [200, { server: 'Caddy' }, 'the proxy Caddy answered HTTP 200 OK'],
-])('a page with status %i is not taken for a frame', async (status, headers, text) => {
-  const endpoint = await proxyThat((stream) => {
-    stream.respond({ ':status': status, 'content-type': 'text/html', ...headers });
-    stream.end('<html><body>Sorry</body></html>');
-  });
-  await expectTold(endpoint, `${text}; it did not relay a response from a node`);
-});
+])(
+  'a page with status %i is reported as a response of the proxy, and not decoded as a frame',
+  async (status, headers, text) => {
+    const endpoint = await proxyThat((stream) => {
+      stream.respond({ ':status': status, 'content-type': 'text/html', ...headers });
+      stream.end('<html><body>Sorry</body></html>');
+    });
+    await expectFailure(endpoint, `${text}; it did not relay a response from a node`);
+  },
+);
 
 test.each([
   [401, 'Unauthorized', 'UNAUTHENTICATED'],
@@ -69,7 +74,7 @@ test.each([
     const endpoint = await proxyThat((stream) =>
       stream.respond({ ':status': status }, { endStream: true }),
     );
-    await expectTold(endpoint, `a proxy answered HTTP ${status} ${name}`, code);
+    await expectFailure(endpoint, `a proxy answered HTTP ${status} ${name}`, code);
     await expect(connect({ endpoints: [endpoint], timeoutMs: 60_000 })).rejects.toMatchObject({
       code,
       retryable: false,
@@ -109,28 +114,28 @@ test('to a client that has been connected, HTTP 404 is an outage, which its watc
 test.each([
   ['16', 'UNAUTHENTICATED'],
   ['7', 'FORBIDDEN'],
-])('the gRPC status %s of a proxy is %s', async (number, code) => {
+])('the gRPC status %s of a proxy becomes the error code %s', async (number, code) => {
   const status = { 'grpc-status': number, 'grpc-message': 'denied', server: 'envoy' };
   const endpoint = await proxyThat((stream) => stream.respond(status, { endStream: true }));
-  await expectTold(endpoint, 'denied (through the proxy envoy)', code);
+  await expectFailure(endpoint, 'denied (through the proxy envoy)', code);
 });
 
-test('a gRPC status that a proxy has made names the proxy', async () => {
+test('the error for a gRPC status from a proxy names the proxy', async () => {
   const status = { 'grpc-status': '14', 'grpc-message': 'no%20healthy upstream', server: 'envoy' };
   const endpoint = await proxyThat((stream) => stream.respond(status, { endStream: true }));
-  await expectTold(endpoint, 'no healthy upstream (through the proxy envoy)');
+  await expectFailure(endpoint, 'no healthy upstream (through the proxy envoy)');
 });
 
-test('a server that speaks only HTTP/1 is named', async () => {
+test('the error for a server that speaks only HTTP/1 names that server', async () => {
   const page = `HTTP/1.1 400 Bad Request\r\nServer: ${NGINX}\r\nContent-Length: 0\r\n\r\n`;
   const endpoint = await listen(
     createServer((socket) => socket.on('error', () => {}).once('data', () => socket.end(page))),
   );
   const text = `${NGINX} answered HTTP 400 Bad Request in HTTP/1; it must forward TCP or gRPC`;
-  await expectTold(endpoint, text);
+  await expectFailure(endpoint, text);
 });
 
-test('a proxy that cuts the channel after 1 MiB is named, with its setting', async () => {
+test('the error for a proxy that cuts the channel after 1 MiB names the setting to change', async () => {
   const endpoint = await proxyThat((stream) => {
     stream.respond({ 'content-type': 'application/grpc', server: NGINX });
     const welcome = new FrameWriter().welcome({ protocol: PROTOCOL_VERSION, nodeId: 'n1' });

@@ -37,7 +37,7 @@ const progress: fc.Arbitrary<CommitProgress> = fc.record({
   incarnation: incarnations,
   commitCounter: counts,
 });
-const rumours: fc.Arbitrary<GossipUpdate> = fc.record({
+const gossipUpdates: fc.Arbitrary<GossipUpdate> = fc.record({
   nodeId: names,
   address: names,
   generation: counts,
@@ -269,7 +269,7 @@ const ASKS: {
   },
   members: {
     request: fc.record({ from: fc.constant('n2') }),
-    replyTo: () => fc.record({ kind: reply, members: fc.array(rumours, { maxLength: 8 }) }),
+    replyTo: () => fc.record({ kind: reply, members: fc.array(gossipUpdates, { maxLength: 8 }) }),
   },
 };
 const KINDS = Object.keys(ASKS) as RpcKind[];

@@ -1,3 +1,7 @@
+// The HTTP/2 limit on concurrent streams that each connection gets. With `BUFFER_BYTES`, the first
+// connection gets 1,024, and later ones get less, down to 100. From the 62nd on, they get only 16.
+// So tests that need a low limit first open 70 connections.
+
 import { once } from 'node:events';
 import { connect, createServer, type ClientHttp2Session, type ServerHttp2Stream } from 'node:http2';
 import type { AddressInfo } from 'node:net';
@@ -8,7 +12,9 @@ import { eventually } from '../../support/eventually.js';
 import { startFakeNode } from '../../support/fake-node.js';
 
 const PUT = '/quorate.v1.Kv/Put';
-/** The buffers of a node with 192MiB. One connection gets 1,024 streams of them, two get 512 each. */
+/**
+ * The buffers of a node with 192MiB. One connection gets 1,024 streams of them, two get 512 each.
+ */
 const BUFFER_BYTES = 64 * 1024 * 1024;
 
 const limitOf = (client: ClientHttp2Session) => client.remoteSettings.maxConcurrentStreams;
@@ -88,7 +94,7 @@ test('later connections get less, and no earlier one loses a call', async () => 
   await settle(clients[0]);
   expect(node.held).toHaveLength(1_024);
   node.respond();
-  await node.untilHeld(176);
+  await node.untilHeld(1_200 - 1_024);
   node.respond();
   expect(new Set(await results)).toEqual(new Set([0]));
 });
@@ -121,7 +127,7 @@ test('calls that a client sends before it knows its first limit are not refused'
 });
 
 test.each(['/quorate.v1.Kv/Changes', '/grpc.health.v1.Health/Watch'])(
-  'calls of %s leave room for other calls',
+  'long-lived calls of %s leave room for other calls',
   async (path) => {
     const node = await startServer();
     const client = (await node.connect(70)).at(-1) as ClientHttp2Session;

@@ -1,3 +1,6 @@
+// The unary client against a real gRPC server, whose coordinator is a fake. `version(n)` is a
+// version with the time n.
+
 import { once } from 'node:events';
 import { credentials, makeClientConstructor } from '@grpc/grpc-js';
 import { service as healthService } from 'grpc-health-check';
@@ -137,7 +140,7 @@ describe('the unary calls of Kv', () => {
     ]);
   });
 
-  test("a put keeps the caller's version, and names a newer one that hides it", async () => {
+  test("a put keeps the caller's version, and names a newer one that shadows it", async () => {
     await client.put(text('k'), text('new'), { version: version(500) });
     const lost = await client.put(text('k'), text('old'), { version: version(499) });
     expect(lost).toEqual({ version: version(499), shadowedBy: version(500) });
@@ -226,7 +229,7 @@ describe('the unary calls of Kv', () => {
     expect(error.receipt).toEqual(receipt);
   });
 
-  test('a level that the coordinator refuses is refused', async () => {
+  test('a refusal by the coordinator reaches the caller with its code', async () => {
     node.coordinator.failure = refusedWith('NOT_SUPPORTED', 'not here');
     const error = await failureOf(client.get(text('k')));
     node.coordinator.failure = undefined;
@@ -280,6 +283,7 @@ describe('the unary calls of Kv', () => {
     await until(() => node.coordinator.held.length === 0);
     node.coordinator.hold = false;
     const begun = node.coordinator.executed.length - before;
+    // A batch runs 256 of its 2,000 items at a time.
     expect(begun).toBeLessThan(1_000);
     await client.get(text('k'));
     expect(node.coordinator.executed.length - before).toBeLessThanOrEqual(begun + 1);
@@ -348,10 +352,12 @@ describe('the unary calls of Kv', () => {
       level: 'ALL',
     });
     const fields = { version: version(4), tombstone: false, value: text('v') };
-    const head = extendedHeaderOf(encodeRecord(text('p1'), { ...fields, expiresAtMs: 90 }));
+    const extendedHeader = extendedHeaderOf(
+      encodeRecord(text('p1'), { ...fields, expiresAtMs: 90 }),
+    );
     node.coordinator.nextPage = {
       kind: 'page',
-      entries: [{ key: text('p1'), record: head }],
+      entries: [{ key: text('p1'), record: extendedHeader }],
       token: new Uint8Array(0),
     };
     expect((await client.scan({ keysOnly: true })).entries).toEqual([
@@ -427,8 +433,8 @@ function neverEnding(): Promise<never> {
   return new Promise(() => {});
 }
 
-describe('what operators ask of a node', () => {
-  test('describe, status and health', async () => {
+describe('the calls for operators', () => {
+  test('describe, status and health return the state of the node', async () => {
     expect(await client.describe()).toEqual(welcomeOf());
     expect(await client.status()).toEqual(STATUS);
     expect(await client.health('quorate.v1.Kv')).toBe('SERVING');
@@ -481,11 +487,12 @@ describe('what operators ask of a node', () => {
   });
 
   test.each([
+    // The node waits at most four fifths of the client's timeout of a minute.
     { asked: 20_000, maxTimeoutMs: 20_000 },
     { asked: undefined, maxTimeoutMs: 48_000 },
     { asked: 90_000, maxTimeoutMs: 48_000 },
   ])(
-    'explain waits $maxTimeoutMs ms of a minute if $asked are asked for',
+    'explain waits at most $maxTimeoutMs ms for replicas if the requested wait is $asked',
     async ({ asked, maxTimeoutMs }) => {
       const patient = openUnaryClient(node.endpoint, { timeoutMs: 60_000 });
       await patient.explain(text('k'), asked);
@@ -606,7 +613,7 @@ describe('what operators ask of a node', () => {
     expect(faults.describe()).toEqual([]);
   });
 
-  test('a node that was not started for faults refuses them', async () => {
+  test('a node without --unsafe-faults refuses the calls for faults', async () => {
     const other = await startFakeNode();
     const otherClient = openUnaryClient(other.endpoint, { timeoutMs: 40_000 });
     expect(await failureOf(otherClient.getFaults())).toMatchObject({
@@ -634,7 +641,7 @@ describe('what operators ask of a node', () => {
     expect(error.advice).toContain('[::]:PORT');
   });
 
-  test('a node that is not there is UNAVAILABLE, and a write to it is in doubt', async () => {
+  test('a node that is not there is UNAVAILABLE, and a write to it has an unknown outcome', async () => {
     const gone = await startFakeNode();
     await gone.server.close(0);
     const goneClient = openUnaryClient(gone.endpoint, { timeoutMs: 2_000 });
