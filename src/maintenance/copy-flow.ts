@@ -59,10 +59,10 @@ export interface KeyToCopy<T> {
 }
 
 /**
- * `taken` means that the receiver has the record or a newer one on disk. `absent` means that the
+ * `stored` means that the receiver has the record or a newer one on disk. `absent` means that the
  * source has no record.
  */
-export type CopyResult = 'taken' | 'absent' | ReplicaFailure;
+export type CopyResult = 'stored' | 'absent' | ReplicaFailure;
 
 export interface CopyFlowOptions<T> {
   readonly clock: Clock;
@@ -92,8 +92,7 @@ export interface CopyFlowOptions<T> {
  * also grows with the round-trip time.
  *
  * Each record is read just before it is sent, so the newest version is copied. It is sent with its
- * source's tombstone GC horizon (the version up to which tombstones were dropped), so that the
- * receiver can reject a record that may have been deleted.
+ * source's horizon, so that the receiver can reject a record that may have been deleted.
  */
 export class CopyFlow<T> {
   /** Grows additively and shrinks multiplicatively. */
@@ -194,7 +193,7 @@ export class CopyFlow<T> {
     if (isQueued || isReceiverProblem) this.#window.shrink(copy.startedAtMs, nowMs);
     // The window is multiplied by `latencyScale` when it is used, so its growth is divided by it.
     else this.#window.grow(1 / pace.latencyScale);
-    this.options.onEnd(copy, isReplicaFailure(response) ? response : 'taken');
+    this.options.onEnd(copy, isReplicaFailure(response) ? response : 'stored');
     this.pump();
   }
 
@@ -223,9 +222,8 @@ export class CopyFlow<T> {
 }
 
 /**
- * One key being copied. It is both the call that reads the record and the one that stores it. Each
- * call is made with slot 0: a slot is a tag for matching responses to calls, which is not needed
- * here.
+ * One key being copied. It is both the call that reads the record and the one that stores it. Only
+ * one call is in flight at a time, so each has the slot 0.
  */
 export class RecordCopy<T> implements ReadCall, ApplyCall {
   readonly context: T;

@@ -42,7 +42,7 @@ export class Maintenance implements BackgroundComponent {
   readonly recordRepair: RecordRepair;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
-  /** Tracks which reconnected members are still receiving hints, the writes that they missed. */
+  /** Tracks which reconnected members are still receiving hints. */
   readonly #catchUp: HintCatchUpTracker;
   /** Queues this node's Merkle tree comparisons with other replicas. */
   readonly #exchangeQueue: ExchangeQueue;
@@ -58,10 +58,9 @@ export class Maintenance implements BackgroundComponent {
     this.busy = busy;
     this.#catchUp = new HintCatchUpTracker(clock, (id) => replica.hints.pendingCount(id));
     const isCatchingUp = (id: string): boolean => this.#catchUp.isCatchingUp(id);
-    // `treeRpcs` responds when another node wants to compare Merkle trees. It declines a node that
-    // is still receiving hints.
+    // Decline to compare hash trees with a node that is still receiving hints.
     replica.treeRpcs.isCatchingUp = isCatchingUp;
-    // It also declines all nodes while this node runs a comparison of its own.
+    // Decline all nodes while this node runs a comparison of its own.
     const markBusy = () => replica.treeRpcs.beginOwnComparison();
     this.#exchangeQueue = new ExchangeQueue({
       self: replica,

@@ -34,7 +34,7 @@ export interface NodeSettings {
    */
   readonly listensAt?: string;
   /** The address and zone according to the node's TLS identity file (its key and certificate). */
-  readonly certified?: Member | undefined;
+  readonly certifiedMember?: Member | undefined;
   /**
    * The members and addresses that the operator configured for this node. They may differ from the
    * member list that the cluster has agreed on. If undefined, the node saves no addresses on disk.

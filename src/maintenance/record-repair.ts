@@ -76,8 +76,7 @@ type Result = 'copied' | 'removed' | 'intact' | undefined;
  * Rule 3, Paxos promises. Promises without a record are stored separately and are not lost. But the
  * damaged record may have superseded a promise. If a majority made that promise, then some response
  * contains the promise, or a record at or above its ballot. So this replica adopts the promises in
- * the responses. It also adopts their ballot leases, which are notes in a record that reserve the
- * key's next ballots for one coordinator.
+ * the responses. It also adopts their ballot leases.
  *
  * If the replacement is below an adopted ballot, a round may have relied on this replica to reject
  * it. The replacement is then stored as *in doubt*: unreadable until another round settles the key.
@@ -125,8 +124,8 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
   }
 
   /**
-   * Replaces each damaged record by the newest one that can be read now, or by none. It does not wait
-   * for replicas that are down, so an acknowledged write of these keys may be lost.
+   * Replaces each damaged record by the newest one that can be read now, or by none. It does not
+   * wait for replicas that are down, so an acknowledged write of these keys may be lost.
    */
   async acceptLoss(onGivenUp: (record: GivenUpRecord) => void, signal: AbortSignal): Promise<void> {
     const { replica, log } = this.options;
@@ -142,7 +141,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
       const result = await this.#repairKey(damaged, 'accept', signal);
       if (result === undefined || result === 'intact') continue;
       const copied = result === 'copied';
-      // The caller may be gone, and nothing else remembers the key.
+      // Log the key, because the operator's connection may be gone, and nothing else remembers it.
       log.warn(
         { event: 'record.given-up', key: Buffer.from(damaged.key).toString(), copied },
         'an operator has given up a damaged record; the last write of its key may be lost',
@@ -203,8 +202,9 @@ async function repairRecord(
   signal: AbortSignal,
 ): Promise<Result> {
   const { replica, clock } = options;
-  // A staged key has not changed since the vote, so a committed record supersedes the damaged one.
-  // Asking the others could deadlock: their releases may wait for repairs too.
+  // A key that a stage locks has not changed since this replica voted, so the record of a committed
+  // stage supersedes the damaged one. Asking the other replicas could deadlock, because releasing
+  // their stages may wait for repairs too.
   const staged = replica.stages.findSynced({ key, keyHash });
   if (staged !== undefined) {
     if (!staged.stage.isCommitted || !replica.connected) return undefined;
@@ -222,7 +222,7 @@ async function repairRecord(
   // A partition is moving while a membership change gives it other replicas.
   const isMoving = layout.isMoving(partition);
   const others = isMoving ? listSources(layout, partition, self) : (group?.others ?? []);
-  // `isSource` is false if this node does not have the partition's data.
+  // A partition whose data this node does not have needs no repair.
   if ((loss === 'refuse' && others.length === 0) || !isSource(states[partition])) return undefined;
 
   const queries = others.flatMap((id) => {
@@ -245,8 +245,8 @@ async function repairRecord(
   // A bad disk block may have left a *survivor*: an intact but possibly stale local record. It is a
   // candidate for the replacement, but does not count as a response for rule 1.
   const survivor = await replica.sweeper.readSurvivor(key, keyHash);
-  // All replicas were equal up to the tombstone GC horizon. So for a survivor at or below the
-  // horizon, the response of any other replica is more reliable.
+  // All replicas were equal up to the horizon. So for a survivor at or below the horizon, the
+  // response of any other replica is more reliable.
   const { committed } = replica.horizons.of(partition);
   if (survivor !== undefined && (successes.length === 0 || !isAtOrBelow(survivor, committed)))
     copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });
@@ -299,9 +299,9 @@ function findRejectingLease(
  * Chooses the replacement for a damaged record from the responses of enough other replicas. Returns
  * undefined if the key should have no record.
  *
- * As in reads, an absent key can win over a record. Suppose that n2 has no record and a tombstone
- * GC horizon of 10, and n3 has a record of version 7. Then n2 may have dropped a newer tombstone,
- * so n3's record counts as deleted. But if n3's horizon has also reached 10, the record is live.
+ * As in reads, an absent key can win over a record. Suppose that n2 has no record and a horizon of
+ * 10, and n3 has a record of version 7. Then n2 may have dropped a newer tombstone, so n3's record
+ * counts as deleted. But if n3's horizon has also reached 10, the record is live.
  */
 export function chooseReplacement(responses: readonly ReadResponse[]): Uint8Array | undefined {
   let absentUpTo: Uint8Array = NO_HORIZON;

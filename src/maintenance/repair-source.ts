@@ -1,9 +1,6 @@
 // Reads one key's record and Paxos promise from another replica, so that a damaged local record can
-// be replaced (record-repair.ts).
-//
-// A record is "in doubt" if its replica has promised a Paxos ballot that is newer than the record.
-// A newer value may have been chosen, so the replica refuses normal reads of the key until a Paxos
-// round settles it.
+// be replaced (record-repair.ts). The record may be in doubt there, in which case that replica
+// refuses normal reads of the key.
 
 import { toPartitionSet } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';

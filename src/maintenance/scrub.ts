@@ -40,7 +40,6 @@ export class Scrub extends Loop<ScrubOptions> {
     // Advance first, so that an unreadable partition does not block the others.
     this.#nextPartition = (partition + 1) % PARTITIONS;
     try {
-      // A sweep reads the partition's records, and compares them with its hash tree.
       const sweepResult = await sweeper.sweep(partition, { isThrottled: true, signal });
       if (sweepResult === undefined || sweepResult.differing === 0) return;
       const message = 'the hash trees differ from the disk and will be rebuilt';

@@ -177,7 +177,7 @@ export class Node {
       busy: this.maintenance.busy,
       startup: this.#bootstrap,
       needsSeeds: settings.needsSeeds ?? false,
-      certified: settings.certified,
+      certifiedMember: settings.certifiedMember,
     });
     this.members = new ChangeRequests(this.reconfiguration, this.finalizer);
     this.#subscribeToChanges();

@@ -38,13 +38,13 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
         maxKeys: limit,
         timeoutMs,
         signal,
-        onProgress: ({ comparisons, done, suspects }) =>
+        onProgress: ({ comparisons, done, candidates }) =>
           onProgress({
             partitions: PARTITIONS,
             // Scale the finished comparisons to a number of partitions. The `max` avoids dividing
             // by zero in a cluster of one node, which has nothing to compare.
             done: Math.floor((PARTITIONS * done) / Math.max(comparisons, 1)),
-            differing: suspects,
+            differing: candidates,
           }),
       });
       for (const { key, partition, copies } of report.keys) {

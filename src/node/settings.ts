@@ -266,7 +266,7 @@ function applyDefaults(values: Values, source: SettingSource) {
     given: members,
     // This node's entry (address and zone) in the identity file. Undefined if the `members` setting
     // overrides the file.
-    certified: values.members === undefined ? self : undefined,
+    certifiedMember: values.members === undefined ? self : undefined,
     seeds: values.seeds ?? seedMembers.map((member) => member.address),
     replication,
     keyGroups: values['key-groups'] ?? false,

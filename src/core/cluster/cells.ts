@@ -147,10 +147,10 @@ function takeNextMember(
   cell: readonly Member[],
   inShortCells: readonly Member[],
 ): Member {
-  const unsettled = [...waiting, ...inShortCells];
+  const unplaced = [...waiting, ...inShortCells];
   const compare = (a: Member, b: Member): number =>
     countInZoneOf(a, cell) - countInZoneOf(b, cell) ||
-    countInZoneOf(b, unsettled) - countInZoneOf(a, unsettled);
+    countInZoneOf(b, unplaced) - countInZoneOf(a, unplaced);
   const best = waiting.reduce((a, b) => (compare(a, b) > 0 ? b : a));
   waiting.splice(waiting.indexOf(best), 1);
   return best;

@@ -70,7 +70,7 @@ export interface ComparisonSessionOptions extends Pick<SystemPorts, 'clock' | 't
   readonly from: string;
   /**
    * Whether this side only pulls newer records and pushes none. The peer then responds even while
-   * it is comparing with another node. The name is that of the request field. Default: false.
+   * it is comparing with another node. Default: false.
    */
   readonly onlyPulls?: boolean;
   /** The version of the member list, which is sent with every request. */
@@ -169,7 +169,7 @@ export class ComparisonSession {
     return this.#endOnFailure(this.peer, await this.#requestPeer(kind, request));
   }
 
-  /** Calls both replicas concurrently, so that the responses describe nearly the same moment. */
+  /** Calls both replicas concurrently, so that the responses describe nearly the same time. */
   async callBoth<K extends ComparisonRpcKind>(
     kind: K,
     request: RpcBody<K>,
@@ -182,9 +182,9 @@ export class ComparisonSession {
   }
 
   /**
-   * Lists the keys of some segments (hash tree leaves) on both replicas. If one cannot read that
-   * part of its disk, the session continues, since other parts may be readable. Returns undefined
-   * if the session has ended.
+   * Lists the keys of some segments on both replicas. If a replica cannot read that part of its
+   * disk, the session continues, since other parts may be readable. Returns undefined if the
+   * session has ended.
    */
   async listBoth(
     request: RpcBody<'keys'>,

@@ -4,7 +4,7 @@
 //
 // 1. `findDifferingPartitions` compares the partitions' root digests.
 // 2. `findSegmentsByPartition` descends to the segments that differ.
-// 3. `dropSettledSegments` waits and compares again, to ignore writes that were in flight.
+// 3. `dropConvergedSegments` waits and compares again, to ignore writes that were in flight.
 // 4. `compareSegments` lists the remaining segments' keys on both sides, and reports differences.
 
 import { hash32 } from '../../core/records/hash.js';
@@ -56,8 +56,8 @@ export interface ComparisonSettings {
    */
   readonly recheckMs: number;
   /**
-   * Called at the start with the peer's position in its change buffer (its list of recently changed
-   * keys), if it reports one. Watches need it to fail over to that peer.
+   * Called at the start with the peer's position in its change buffer, if it reports one. Watches
+   * need that position to fail over to the peer.
    */
   readonly onPeerBufferPosition?: ((theirs: BufferPosition) => void) | undefined;
 }
@@ -95,7 +95,7 @@ export async function compareReplicas(
   options.onPartitions?.(first.size);
   const segments = await findSegmentsByPartition(session, [...first.keys()], options);
   if (segments.size > 0 && options.recheckMs > 0)
-    await dropSettledSegments(session, first, segments, options);
+    await dropConvergedSegments(session, first, segments, options);
   if (session.hasEnded) return;
   options.onPartitions?.(segments.size);
   const concurrency = computePartitionConcurrency(session, segments);
@@ -150,7 +150,7 @@ async function findSegmentsByPartition(
  * `digestsBefore` maps each partition to the XOR of its two root digests before the wait. If the
  * XOR is unchanged, the replicas still differ in the same way, so the trees are not compared again.
  */
-async function dropSettledSegments(
+async function dropConvergedSegments(
   session: ComparisonSession,
   digestsBefore: DifferingPartitions,
   segments: DifferingSegments,
@@ -186,7 +186,6 @@ async function compareSegments(
   segments: readonly number[],
   { onDifferences, onUnreadable }: ComparisonOptions,
 ): Promise<void> {
-  // `from` is the id of the node that sends the requests.
   const { from, pace } = session;
   for (let offset = 0; offset < segments.length;) {
     const requested = segments.slice(

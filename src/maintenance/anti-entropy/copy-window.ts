@@ -92,7 +92,7 @@ export class CopyWindow {
     const isPull = copy.from === this.session.peer;
     this.#countTraffic(copy, isPull);
     const batch = copy.context;
-    if (result === 'taken') {
+    if (result === 'stored') {
       // The receiver now has this record or a newer one.
       if (isPull) batch.counts.pulled += 1;
       else batch.counts.pushed += 1;

@@ -1,4 +1,4 @@
-// An exchange is one comparison and repair between this node's replica and a peer. Anti-entropy,
+// Runs an exchange: one comparison and repair between this node's replica and a peer. Anti-entropy,
 // tombstone GC, rebuilds and membership changes all run exchanges.
 
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
@@ -43,10 +43,7 @@ export interface ExchangeOptions extends Partial<ComparisonSettings> {
    * Whether records are copied only from the peer to the local replica. Default: both directions.
    */
   readonly onlyPulls?: boolean;
-  /**
-   * A proposed tombstone GC horizon: the version (16 bytes) up to which tombstones are to be
-   * dropped. Differing keys at or below it are counted in `belowHorizon`.
-   */
+  /** A proposed horizon. Differing keys at or below it are counted in `belowHorizon`. */
   readonly horizon?: Uint8Array;
   /**
    * Whether the node is serving client requests, in which case the exchange pauses periodically
@@ -189,8 +186,6 @@ class ExchangeTally {
   selectKeysToCopy(counts: PartitionCounts, keys: readonly KeyDifference[]): KeyDifference[] {
     const { onlyPulls = false, horizon = NO_HORIZON, onDifference } = this.options;
     return keys.filter((difference) => {
-      // `winner` is the side with the newer record, and `header` is that record's header.
-      // `olderHeader` is undefined if the other side has no record.
       const { winner, header, olderHeader, wouldBeRejected } = difference;
       counts.differing += 1;
       onDifference?.(counts.partition, difference);
@@ -199,7 +194,7 @@ class ExchangeTally {
         counts.notPushed += 1;
         return false;
       }
-      // The other side rejects a record below its tombstone GC horizon, as it may have been deleted.
+      // The other side would reject a record below its horizon, which may have been deleted.
       if (wouldBeRejected) counts.rejected += 1;
       return !wouldBeRejected;
     });

@@ -35,10 +35,7 @@ export interface CopyReadLimits {
   readonly signal: AbortSignal;
 }
 
-/**
- * Reads the record headers (version and flags, without the value) of the keys from all their
- * replicas, in batches, until done or aborted.
- */
+/** Reads the headers of the keys from all their replicas, in batches, until done or aborted. */
 export async function* readCopies(
   ports: KeyReadPorts,
   keys: readonly Uint8Array[],
@@ -72,8 +69,8 @@ async function readKey(
 /**
  * Returns whether the replicas disagree about the key.
  *
- * - A replica with no record agrees with a tombstone at or below its tombstone GC horizon (the
- *   version up to which it has dropped tombstones), because it has dropped the same tombstone.
+ * - A replica with no record agrees with a tombstone at or below its horizon, because it has
+ *   dropped the same tombstone.
  * - A corrupt record counts as a difference.
  * - A replica that did not respond is ignored.
  */

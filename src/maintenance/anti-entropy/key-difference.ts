@@ -1,8 +1,6 @@
-// The last step of an anti-entropy comparison: given two replicas' key lists for the same segments
-// (hash tree leaves), it finds the keys that differ and which side is newer.
-//
-// A replica's *horizon* is the version up to which it has dropped tombstones. Each key list carries
-// its replica's horizon in the field `committed`.
+// The last step of an anti-entropy comparison: given two replicas' key lists for the same segments,
+// it finds the keys that differ and which side is newer. Each list comes with its replica's
+// committed horizon.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
@@ -11,8 +9,7 @@ import { compareRecords, isDroppableTombstone } from '../../core/records/record.
 import type { KeysResponse } from '../../io/messages/peer-rpcs.js';
 
 /**
- * The keys of some segments on one replica. `headers[i]` is the header (version and flags, without
- * the value) of the record of `keys[i]`.
+ * The keys of some segments on one replica. `headers[i]` is the header of the record of `keys[i]`.
  */
 export type ListedKeys = Omit<KeysResponse, 'kind' | 'listed'>;
 

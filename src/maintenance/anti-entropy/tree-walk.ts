@@ -35,8 +35,8 @@ export type DifferingPartitions = ReadonlyMap<number, Uint8Array>;
  * Returns the partitions whose root digests differ, or undefined if the session has ended. The peer
  * is sent one combined digest, and returns its per-partition digests only if that does not match.
  *
- * `onPosition` receives the peer's position in its change buffer (its list of recently changed
- * keys), which a watch needs in order to fail over to that peer.
+ * `onPosition` receives the peer's position in its change buffer, which a watch needs in order to
+ * fail over to that peer.
  */
 export async function findDifferingPartitions(
   session: ComparisonSession,
@@ -86,8 +86,8 @@ function continueIfAvailable(
 }
 
 /**
- * Returns the differing segments of a partition in order, or undefined if the session has ended. If
- * `wide` is false, half-length digests are compared first.
+ * Returns the differing segments of a partition in order, or undefined if the session has ended.
+ * Unless `exact` is set, half-length digests are compared first.
  */
 export async function findDifferingSegments(
   session: ComparisonSession,

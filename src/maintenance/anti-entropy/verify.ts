@@ -1,8 +1,8 @@
 // Implements `kvctl verify`, a read-only consistency check of the whole cluster. It has two phases:
 //
 // 1. For each partition, one replica (the base) is compared with each of the others by hash trees.
-//    Keys that differ become suspects.
-// 2. After a delay, the suspects are read again from all replicas, and those that still differ are
+//    Keys that differ become candidates.
+// 2. After a delay, the candidates are read again from all replicas, and those that still differ are
 //    reported.
 
 import { toLatin1 } from '../../core/bytes.js';
@@ -18,24 +18,24 @@ import { ComparisonSession } from './comparison-session.js';
 import type { ExchangeQueue } from './exchange-queue.js';
 import { Pacer } from '../pace.js';
 
-/** The delay before suspects are read again, which lets in-flight writes finish. */
+/** The delay before candidates are read again, which lets in-flight writes finish. */
 const RECHECK_DELAY_MS = 1_000;
 /** The pause before retrying a replica that is comparing with another node. */
 const BUSY_PAUSE_MS = 250;
 const TIMEOUT_MS = 5_000;
-/** The time that is reserved before the deadline for reading the suspects again. */
+/** The time that is reserved before the deadline for reading the candidates again. */
 const RECHECK_BUDGET_MS = 5_000;
 
 /**
  * The maximum number of keys that are read again. Further keys count as differing without a
  * recheck.
  */
-const MAX_SUSPECTS = 100_000;
+const MAX_CANDIDATES = 100_000;
 
 export interface VerifyPorts extends KeyReadPorts, PickDeps<'timers'> {
   /** The node that runs the check. It need not be a replica. */
   readonly nodeId: string;
-  /** The queue in which this node's anti-entropy comparisons wait for their turn. */
+  /** The queue in which this node's comparisons wait, so that only one runs at a time. */
   readonly exchangeQueue: ExchangeQueue;
 }
 
@@ -57,7 +57,7 @@ export interface VerifyProgress {
   readonly comparisons: number;
   readonly done: number;
   /** Keys that seem to differ so far. */
-  readonly suspects: number;
+  readonly candidates: number;
 }
 
 export interface VerifyReport {
@@ -101,7 +101,7 @@ interface Pair {
 class Verification {
   readonly #placement: Placement;
   /** Keys that appear to differ, as Latin-1 strings. */
-  readonly #suspects = new Set<string>();
+  readonly #candidates = new Set<string>();
   /** By node: the partitions that could not be compared, and the first reason. */
   readonly #uncompared = new Map<
     string,
@@ -109,7 +109,7 @@ class Verification {
   >();
   /** The nodes that failed and get no more requests, each with the reason. */
   readonly #failedNodes = new Map<string, string>();
-  /** The deadline of the first phase, which leaves time to read the suspects again. */
+  /** The deadline of the first phase, which leaves time to read the candidates again. */
   readonly #compareUntilMs: number;
   readonly #timeoutMs: number;
   #differingKeyCount = 0;
@@ -132,7 +132,7 @@ class Verification {
     let partitions = Array.from({ length: PARTITIONS }, (_, partition) => partition);
     // Each pass returns the partitions whose base failed. The next pass gives them another base.
     while (partitions.length > 0) partitions = await this.#compareAll(this.#buildPairs(partitions));
-    const keys = await this.#recheckSuspects();
+    const keys = await this.#recheckCandidates();
     const incomplete = [...this.#uncompared.values()].flatMap((found) => [...found.partitions]);
     return {
       partitionsCompared: PARTITIONS - new Set(incomplete).size,
@@ -241,11 +241,11 @@ class Verification {
       await compareReplicas(session, toPartitionSet(partitions), {
         // Compare full digests, so that no difference is missed.
         exact: true,
-        // Skip the second comparison of the trees. `#recheckSuspects` does the recheck instead.
+        // Skip the second comparison of the trees. `#recheckCandidates` does the recheck instead.
         recheckMs: 0,
         onDifferences: async (_, { keys, corrupt }) => {
-          for (const { key } of keys) this.#addSuspect(key);
-          for (const key of corrupt) this.#addSuspect(key);
+          for (const { key } of keys) this.#addCandidate(key);
+          for (const key of corrupt) this.#addCandidate(key);
         },
         onUnreadable: (partition, unreadable, reason) =>
           this.#markUncompared(unreadable, [partition], reason),
@@ -260,8 +260,8 @@ class Verification {
     }
   }
 
-  #addSuspect(key: Uint8Array): void {
-    if (this.#suspects.size < MAX_SUSPECTS) this.#suspects.add(toLatin1(key));
+  #addCandidate(key: Uint8Array): void {
+    if (this.#candidates.size < MAX_CANDIDATES) this.#candidates.add(toLatin1(key));
     else this.#countDifference(partitionOf(hashKey(key, this.ports.keyGroups)));
   }
 
@@ -270,13 +270,13 @@ class Verification {
     this.#partitionsDiffering.add(partition);
   }
 
-  /** Reads the suspected keys again, counts those that still differ, and returns some of them. */
-  async #recheckSuspects(): Promise<readonly KeyCopies[]> {
+  /** Reads the candidate keys again, counts those that still differ, and returns some of them. */
+  async #recheckCandidates(): Promise<readonly KeyCopies[]> {
     const { maxKeys = 1_000 } = this.options;
     const reported: KeyCopies[] = [];
-    if (this.#suspects.size === 0) return reported;
+    if (this.#candidates.size === 0) return reported;
     await sleep(this.ports.timers, RECHECK_DELAY_MS);
-    const keys = [...this.#suspects].map((name) => Buffer.from(name, 'latin1'));
+    const keys = [...this.#candidates].map((name) => Buffer.from(name, 'latin1'));
     const { deadlineMs } = this.options;
     const ports: VerifyPorts = {
       ...this.ports,
@@ -313,6 +313,6 @@ class Verification {
   }
 
   #reportProgress(comparisons: number, done: number): void {
-    this.options.onProgress?.({ comparisons, done, suspects: this.#suspects.size });
+    this.options.onProgress?.({ comparisons, done, candidates: this.#candidates.size });
   }
 }

@@ -8,10 +8,8 @@
 // - It is empty or has lost data, and the membership has changed: it finds the newest member list
 //   (`#rejoin`).
 //
-// An incarnation is an id that a node changes when it loses data. Members report the one that they
-// remember in the introduction, which is the handshake between two nodes. A replica group is a set
-// of this node's partitions that all have the same other replicas. The cluster identity is a random
-// id that the members agreed on at the cluster's first start.
+// Members report the incarnation that they remember for this node in the introduction. A *replica
+// group* is a set of this node's partitions that all have the same other replicas.
 //
 // `servingState.explain(text)` sets the reason that operators see for why the node is not serving,
 // and `servingState.cause` says what happened to the folder.
@@ -200,13 +198,13 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { voters } = memberList.layout;
     const lostData = voters.filter((id) => this.#memberStates.get(id) === 'refilling');
     const otherVotersWithData = voters.length - 1 - lostData.length;
-    const isStuck =
+    const needsOperator =
       servingState.state === 'refilling' &&
       voters.includes(nodeId) &&
       lostData.length > 0 &&
       otherVotersWithData < blockingCount(voters.length);
     servingState.explain(
-      isStuck
+      needsOperator
         ? `${servingState.cause}; ${this.#describeBlockedRebuild(lostData)}`
         : blockedReason.blocked,
     );
@@ -258,8 +256,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       return false;
     }
     const responded = new Set(this.#clusterIdentities.keys());
-    // `witnessesNeeded` is how many members of a group must respond (2 with three replicas). A node
-    // that is already serving needs none: an operator allowed it to serve, or it shares no data.
+    // A node that is already serving needs no witnesses: an operator allowed it to serve, or it
+    // shares no data.
     const shortGroups =
       servingState.state === 'serving'
         ? []
@@ -553,7 +551,7 @@ class MemberStateSaver extends Loop<BootstrapOptions> {
     try {
       await clusterIdentity.persist();
       await features.persist();
-      // `peerMemory` is how far each member is known to have progressed. `introductions` saves it.
+      // Save the incarnations and commit counters that this node remembers of the other members.
       if (peerMemory.dirty) await introductions.persist();
     } catch (error) {
       if (!(error instanceof KvError)) throw error;

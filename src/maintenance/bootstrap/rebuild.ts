@@ -2,16 +2,9 @@
 // membership change (members/partition-transfer.ts). The replicas that it copies from are called
 // sources.
 //
-// Besides records, the replica must restore its Paxos promises and its tombstone GC horizons (the
-// versions up to which tombstones have been dropped). Both are suspended during the rebuild, so
-// that the replica accepts every copy, and are adopted from the sources at the end.
-//
-// Two Paxos terms are used below:
-//
-// - A record is *in doubt* if its version is below a ballot that its replica has promised. It
-//   cannot be read normally until a Paxos round settles its key.
-// - A *ballot lease* is a note in a record that reserves the key's next ballots for one
-//   coordinator. It acts as a promise.
+// Besides records, the replica must restore its Paxos promises and its horizons. Both are suspended
+// during the rebuild, so that the replica accepts every copy, and are adopted from the sources at
+// the end. A ballot lease in a record acts as a promise too.
 
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -104,14 +97,14 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly part?: {
     readonly partitions: PartitionSet;
     /** The partitions that are only compared, and not copied in pages first. */
-    readonly begun: PartitionSet;
+    readonly skipBulkCopy: PartitionSet;
     /** Throttles the copying in favor of requests. Undefined for full speed. */
     readonly pace: Pacer | undefined;
     /**
      * The number of sources that are copied in parallel. Pages shrink by this factor, to fit in the
      * write queue.
      */
-    readonly atOnce?: number;
+    readonly concurrentSources?: number;
   };
 }
 
@@ -171,7 +164,7 @@ export class Rebuild {
     // A pacer pauses the copying while the node is busy with requests. The default one is never
     // busy, so it only estimates the round-trip time.
     this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
-    this.#skipBulkCopy = ports.part?.begun;
+    this.#skipBulkCopy = ports.part?.skipBulkCopy;
     ports.horizons.suspend(ports.part?.partitions);
     ports.promises.suspend(ports.part?.partitions);
   }
@@ -458,7 +451,7 @@ export class Rebuild {
       const page: ScanResponse = await nextPage;
       if (isReplicaFailure(page)) return blockedBy(source, page.message);
       // Records that the source can't read are reported by the comparison. `scannedTo` is the last
-      // key that this page covers, and is undefined on the last page.
+      // key that the source has read, and is undefined on the last page.
       const scannedTo: Uint8Array | undefined = page.scannedTo;
       const pause = this.#pace.pauseIfDue();
       if (pause !== undefined) await pause;
@@ -493,7 +486,7 @@ export class Rebuild {
     this.#pace.recordRoundTrip(peer.roundTripMs);
     const sizeFactor = (this.#pace.busy ? BUSY_PAGE_FRACTION : 1) * this.#pace.latencyScale;
     const maxBytes = Math.min(PAGE_BYTES * sizeFactor, MAX_PAGE_BYTES);
-    const atOnce = this.ports.part?.atOnce ?? 1;
+    const concurrentSources = this.ports.part?.concurrentSources ?? 1;
     // An empty `lt` means no upper bound. `whole` selects the partitions for which full records are
     // returned, including their values.
     return peer.scan(
@@ -501,12 +494,13 @@ export class Rebuild {
         gte,
         lt: NO_BYTES,
         reverse: false,
-        limit: Math.ceil(Math.min(limit * sizeFactor, MAX_SCAN_LIMIT) / atOnce),
-        maxBytes: Math.ceil(maxBytes / atOnce),
+        limit: Math.ceil(Math.min(limit * sizeFactor, MAX_SCAN_LIMIT) / concurrentSources),
+        maxBytes: Math.ceil(maxBytes / concurrentSources),
         partitions,
         whole: partitions,
         asDigest: false,
-        // The `promises` RPC has waited for the stages that matter.
+        // The scan need not wait for stages, because the `promises` RPC has waited for those that
+        // matter.
         isBelowMajority: true,
         placementVersion: placementVersion(),
       },
@@ -529,7 +523,7 @@ export class Rebuild {
         if (--remaining === 0) resolve(failure);
       };
       const shared = { deadlineMs, placementVersion, onApplied };
-      // The 0 is the slot, a tag that is passed back to `onApplied` and is not needed here.
+      // The responses need not be told apart, so every call has the slot 0.
       for (const { key, record } of entries)
         self.apply(buildCopyCall(key, hashKey(key, this.ports.keyGroups), record, shared), 0);
     });

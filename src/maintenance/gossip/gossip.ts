@@ -1,5 +1,5 @@
 // The gossip protocol of one node. It detects failed members, and spreads each member's status
-// (alive, suspect or dead) and address as gossip updates that are piggybacked on pings.
+// (alive, suspected or dead) and address as gossip updates that are piggybacked on pings.
 //
 // A round is one gossip interval. A seed is an address that is only asked where the members are.
 
@@ -81,9 +81,9 @@ export type AskSeed = (
  *
  * 1. `#runRound` pings a bounded number of members, which `#pickTargets` selects.
  * 2. If a member does not respond in its usual time, three others ping it too (`#pickRelays`).
- * 3. If nobody gets a response by the end of the round, `#onMissed` makes the member a suspect.
- * 4. Pings and responses spread the suspicion (`#applyUpdates`). A suspect that hears of it refutes
- *    it by announcing that it is alive. Otherwise a later round declares the suspect dead.
+ * 3. If nobody gets a response by the end of the round, `#onMissed` marks the member as suspected.
+ * 4. Pings and responses spread the suspicion (`#applyUpdates`). A member that hears of it refutes
+ *    it by announcing that it is alive. Otherwise a later round declares the member dead.
  * 5. `#reportStatus` passes each change on to the code that routes requests.
  *
  * A clock jump or a paused process must not cause others to be declared dead, so time is counted in
@@ -228,8 +228,8 @@ export class Gossip implements BackgroundComponent {
   #runRound(): void {
     const { clock, intervalMs, onRound, log } = this.options;
     const nowMs = clock.monotonicMs();
-    // If this process was paused, refutations may be waiting unread, so suspects get their full
-    // time again.
+    // If this process was paused, refutations may be waiting unread, so suspected members get their
+    // full time again.
     if (wasPausedSince(this.#roundAtMs + intervalMs, nowMs, intervalMs))
       this.#membership.restartSuspicions();
     this.#roundAtMs = nowMs;
@@ -238,7 +238,7 @@ export class Gossip implements BackgroundComponent {
     this.#mayRequestMembers = true;
     onRound();
     for (const nodeId of this.#pendingMoves.keys()) this.#followMoveIfDisconnected(nodeId);
-    // `endRound` returns the suspects whose time to refute has run out, and which are now dead.
+    // `endRound` returns the members whose time to refute has run out, and which are now dead.
     for (const nodeId of this.#membership.endRound((id) => this.#hasResponded(id), nowMs)) {
       log.warn(
         { event: 'peer.dead', peer: nodeId },
@@ -260,7 +260,7 @@ export class Gossip implements BackgroundComponent {
     if (this.#probes.length <= PROBES_PER_ROUND) return this.#probes;
     const { suspects } = this.#membership;
     const targets = new Set<MemberProber>();
-    // The starting index advances with each round, so that all suspects get their turn.
+    // The starting index advances with each round, so that all suspected members take turns.
     for (let i = 0; i < Math.min(suspects.length, SUSPECT_PROBES_PER_ROUND); i++) {
       const nodeId = suspects[
         (this.#rounds * SUSPECT_PROBES_PER_ROUND + i) % suspects.length
@@ -378,7 +378,7 @@ export class Gossip implements BackgroundComponent {
    *
    * - A member that has responded to this node since its status changed is alive.
    * - A member that gossip calls dead counts as dead only if this node has evidence too: a closed
-   *   connection, or a probe that has failed since then. Otherwise it is a suspect.
+   *   connection, or a probe that has failed since then. Otherwise it is only suspected.
    */
   #computeStatus({ nodeId, peer, missedAtMs }: MemberProber): MemberStatus {
     const status = this.#membership.get(nodeId)?.status ?? 'alive';

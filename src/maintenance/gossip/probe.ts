@@ -1,5 +1,5 @@
-// Probes one member for the SWIM failure detector. gossip.ts calls `MemberProber.run` in its *rounds*, one
-// per gossip interval:
+// Probes one member for the SWIM failure detector. gossip.ts calls `MemberProber.run` in its
+// *rounds*, one per gossip interval:
 //
 // 1. `ping` pings the member directly.
 // 2. If the response is late, `#probeIndirectly` asks other members, the *relays*, to ping it.

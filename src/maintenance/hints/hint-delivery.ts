@@ -1,6 +1,6 @@
 // The delivery side of hinted handoff. A hint notes that another node, the target, missed a write
-// to a key. It holds only the key (in memory, as a `HintedKey` string), so delivery reads the
-// key's current record from the local replica and sends that.
+// to a key. It holds only the key, so delivery reads the key's current record from the local
+// replica and sends that.
 
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hashKey } from '../../core/cluster/key-groups.js';
@@ -164,7 +164,7 @@ class TargetDelivery {
     const hintedKey = copy.context;
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;
-    if (result === 'taken') {
+    if (result === 'stored') {
       // The target now has this record or a newer one.
       hints.confirm(nodeId, hintedKey);
       if (this.#deliveredKeys !== undefined) this.#deliveredKeys += 1;

@@ -1,9 +1,9 @@
 // Computes the progress of a membership change from the nodes' status reports. The result is shown
 // to operators, and decides when the change may advance to its next phase.
 //
-// A `Layout` is a member list with its partition placement. A change has two phases:
+// A `Layout` is a member list with its partition placement. Progress is reported in two phases:
 //
-// 1. Copying (`list.next` is set): the new replicas copy their data.
+// 1. Planned (`list.next` is set): the new replicas copy their data.
 // 2. Switched (`list.before` is set): requests go to the new replicas.
 
 import type { Layout } from '../../core/members/layout.js';
@@ -25,9 +25,8 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
   const hasSwitched = layout.list.before !== undefined;
   // A node that is not serving reports no partition states.
   const isServing = (id: string): boolean => Boolean(reports.get(id)?.partitionStates.length);
-  // `mustWaitFor` is true unless an operator has declared the node dead.
-  // After the switch, also wait for a node that was declared dead but is serving again. That spares
-  // the node a rebuild.
+  // Wait for every node that was not declared dead. After the switch, also wait for a node that was
+  // declared dead but is serving again. That spares the node a rebuild.
   const awaited = new Set(
     idsOf(layout.nodes).filter((id) => layout.mustWaitFor(id) || (hasSwitched && isServing(id))),
   );
@@ -59,9 +58,8 @@ export function buildChangeProgress(layout: Layout, reports: Reports): ChangePro
   const allReports = [...reports.values()];
   const partitionStates = allReports.flatMap((report) => report.partitionStates);
   const copied = allReports.reduce((sum, report) => sum + report.copied, 0);
-  // Estimate the total from the average size of a partition, since keys are spread evenly by hash.
-  // A partition in state 'held' is complete on that node, and `report.held` counts the records in
-  // such partitions.
+  // Estimate the total from the average size of the partitions that nodes serve, since keys are
+  // spread evenly by hash.
   const servedPartitions = partitionStates.filter((state) => state === 'held').length;
   const recordsPerPartition =
     allReports.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);

@@ -354,8 +354,8 @@ function wasRemovedBySameChange(
 ): boolean {
   if (change.kind === 'rescue') return rescues.some(({ lost }) => lost.includes(id));
   if (change.kind !== 'replace') return false;
-  // A node that replaced another has `seat` set, since it took over that node's position in the
-  // placement. The seat of a cell proves nothing, because all its members have it.
+  // A node that replaced another has inherited its seat. The seat of a cell proves nothing, because
+  // all members of the cell have it.
   const successor = members.find((one) => one.id === change.by.id);
   return change.id === id && successor?.seat !== undefined && cellOf(successor) === undefined;
 }

@@ -56,7 +56,6 @@ export class FinalSync {
   async run(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
-    // `list.before`, the previous member list, is set once requests have switched.
     invariant(layout.list.before !== undefined, 'the final sync would run before the switch');
     if (signal !== this.#signal) this.#copiedBySource.clear();
     this.#signal = signal;
@@ -168,8 +167,7 @@ export class FinalSync {
 
   /**
    * Returns true if this replica has the source's record or a newer one. Also returns true if the
-   * record is at or below the sealed tombstone GC horizon, a version up to which all replicas were
-   * already found equal.
+   * record is at or below the sealed horizon, up to which all replicas were already found equal.
    */
   async #hasRecord(
     layout: Layout,

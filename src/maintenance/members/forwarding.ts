@@ -61,22 +61,20 @@ export class Forwarding {
     else changes.listeners.delete(this.#send);
   }
 
-  /**
-   * Called with the keys whose records the replica has just stored. `winner` is the stored record.
-   */
+  /** Forwards the records that the replica has just stored. */
   readonly #send = (storedKeys: readonly GroupKeyState[]): void => {
     const { replica, clock, peerOf } = this.ports;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
     const placementVersion = replica.memberList.layout.placement.version;
     const shared = { deadlineMs, placementVersion, onApplied: this.#onApplied };
-    for (const { key, keyHash, winner } of storedKeys) {
+    for (const { key, keyHash, winner: storedRecord } of storedKeys) {
       for (const id of this.#joiningByPartition[partitionOf(keyHash)] ?? []) {
         const peer = peerOf(id);
         if (peer?.connected !== true || this.#inFlightBytes >= MAX_IN_FLIGHT_BYTES) continue;
-        const record = winner as Uint8Array;
+        const record = storedRecord as Uint8Array;
         const call = buildCopyCall(key, keyHash, record, shared);
         this.#inFlightBytes += record.length + CALL_BYTES;
-        // `apply` passes its second argument back to `#onApplied`, so it can carry the byte count.
+        // The slot comes back with the response, so it can carry the byte count to `#onApplied`.
         peer.apply(call, record.length + CALL_BYTES);
       }
     }

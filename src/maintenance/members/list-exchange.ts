@@ -6,8 +6,8 @@
 // 3. n1 stores a newer list in `#learnAndCheckCluster`.
 // 4. If n2 is behind instead, n1 calls again and includes its list.
 //
-// A `Layout` is a member list with its partition placement. The cluster identity is a random id
-// that tells clusters apart, and is '' until a node has learned it.
+// A `Layout` is a member list with its partition placement. A node's cluster identity is '' until
+// the node has learned it.
 
 import type { Layout } from '../../core/members/layout.js';
 import {
@@ -24,16 +24,18 @@ import { messageOrRethrow, type MemberPorts } from './member-ports.js';
 
 const TIMEOUT_MS = 2_000;
 /**
- * The timeout for a node that was declared dead, in addition to two round trips. It is short so
- * that such a node does not slow down every step.
+ * The timeout for a node that was declared dead, in addition to two round trips. It is short, so
+ * that a dead node does not slow down every step of a change.
  */
-const ABSENT_TIMEOUT_MS = 200;
+const DEAD_NODE_TIMEOUT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
 const JOIN_REQUEST_TTL_MS = 10_000;
-/** Assuming that a peer has this list version leaves the list out of the message. */
+/** The `peerVersion` with which the first message omits the list. */
 export const ASSUME_PEER_CURRENT = Infinity;
-/** Assuming that a peer has this list version makes the first message include the list. */
+/** The `peerVersion` with which the first message includes the list. */
 export const ASSUME_PEER_BEHIND = 0;
+/** The version of the placeholder list of a new node, which only names the nodes to contact. */
+const CONTACT_LIST_VERSION = 0;
 const BEHIND_REASON = 'it has not recorded the member list yet';
 
 /** The nodes' reports, by node id. */
@@ -90,13 +92,12 @@ export class ListExchange {
     peerVersion = ASSUME_PEER_CURRENT,
     timeoutMs = TIMEOUT_MS,
   ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
-    const { replica, clock, addressOf, certified, isConfirmedInOwnCluster } = this.ports;
+    const { replica, clock, addressOf, certifiedMember, isConfirmedInOwnCluster } = this.ports;
     const from = replica.nodeId;
-    // A node that is not a member asks to be added, by sending its address. `certified` holds the
-    // address in its identity file.
+    // A node that is not a member asks to be added, by sending its address.
     const joinAddress = replica.memberList.layout.has(from)
       ? undefined
-      : addressOf(from) || certified?.address;
+      : addressOf(from) || certifiedMember?.address;
     // This node may be running on a copy of another cluster's data folder. Its list must not reach
     // that original cluster, so the list goes only to peers that are confirmed to be in this node's
     // cluster.
@@ -134,17 +135,20 @@ export class ListExchange {
     await Promise.all(
       ids.map(async (id) => {
         const peer = peerOf(id);
-        // `raw` is the underlying connection, which works before the handshake.
         if (peer?.raw.connected !== true || !layout.has(id)) return;
-        // `peer.connected` means that the handshake is complete. Only the handshake tells a node
-        // that its folder is an old copy. Until then, it may report partitions whose data it lacks.
+        // Lists travel over the raw connection, even before the introduction. But only the
+        // introduction tells a node that its folder is an old copy. Until then, the node may report
+        // partitions whose data it lacks.
         const wasIntroduced = peer.connected;
-        const absentMs = Math.min(ABSENT_TIMEOUT_MS + 2 * (peer.roundTripMs ?? 0), TIMEOUT_MS);
-        // `mustWaitFor` is false for a node that was declared dead.
-        const timeoutMs = layout.mustWaitFor(id) ? TIMEOUT_MS : absentMs;
+        const deadNodeTimeoutMs = Math.min(
+          DEAD_NODE_TIMEOUT_MS + 2 * (peer.roundTripMs ?? 0),
+          TIMEOUT_MS,
+        );
+        const isDeclaredDead = !layout.mustWaitFor(id);
+        const timeoutMs = isDeclaredDead ? deadNodeTimeoutMs : TIMEOUT_MS;
         const response = await this.sync(peer.raw, peerVersion, timeoutMs);
         if (isReplicaFailure(response)) return;
-        // Trust partition states only if the handshake was complete both before and after the call.
+        // Trust partition states only if the peer was introduced both before and after the call.
         const isReliable =
           (wasIntroduced && peer.connected) || response.report.partitionStates.length === 0;
         addReport(id, response.report, isReliable && response.version === layout.list.version);
@@ -171,10 +175,7 @@ export class ListExchange {
     return response.votes;
   }
 
-  /**
-   * Asks the nodes to record this node's incarnation (the id that changes with each data loss) on
-   * disk. Returns those that did.
-   */
+  /** Asks the nodes to record this node's incarnation on disk. Returns those that did. */
   async recordIncarnationAt(ids: readonly string[]): Promise<string[]> {
     const { replica, peerOf, clock } = this.ports;
     const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };
@@ -207,10 +208,9 @@ export class ListExchange {
     const { id } = replica.clusterIdentity;
     const { isNew, state } = replica.servingState;
     const isSameCluster = id !== '' && id === clusterIdentity;
-    // A node without data cannot check the identity, so it accepts a list from any sender. Version
-    // 0 is a placeholder list that only names the nodes to contact.
-    const isEmptyNode =
-      id === '' && (isNew || state === 'refilling' || replica.memberList.layout.list.version === 0);
+    // A node without data cannot check the identity, so it accepts a list from any sender.
+    const hasOnlyContacts = replica.memberList.layout.list.version === CONTACT_LIST_VERSION;
+    const isEmptyNode = id === '' && (isNew || state === 'refilling' || hasOnlyContacts);
     try {
       if (list !== undefined && (isSameCluster || isEmptyNode))
         await replica.memberList.learn(list);

@@ -41,7 +41,7 @@ export interface MemberPorts extends OmitDeps<'placement' | 'timing' | 'peerOf' 
    */
   readonly needsSeeds: boolean;
   /** The address and zone in this node's identity file (its key and certificate), if it has one. */
-  readonly certified?: Member | undefined;
+  readonly certifiedMember?: Member | undefined;
 }
 
 /**

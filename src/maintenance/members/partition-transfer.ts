@@ -49,8 +49,8 @@ export class PartitionTransfer {
   }
 
   /**
-   * Whether enough sources of a partition have been read to have every acknowledged write. This
-   * is a method only so that a test can replace it.
+   * Whether enough sources of a partition have been read to have every acknowledged write. This is
+   * a method only so that a test can replace it.
    */
   isFilled(progress: SourceProgress): boolean {
     return isFilled(progress);
@@ -78,9 +78,9 @@ export class PartitionTransfer {
     const zones = new Map(layout.nodes.map(({ id, zone }) => [id, zone]));
     const zoneRank = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
     allSources.sort((a, b) => zoneRank(a) - zoneRank(b));
-    // After a data loss, the sources must first record this node's new incarnation (the id that
-    // changes with each loss). Coordinators then stop counting the acknowledgments that this node
-    // gave before. Only the sources that have recorded it may be read.
+    // After a data loss, the sources must first record this node's new incarnation. Coordinators
+    // then stop counting the acknowledgments that this node gave before. Only the sources that have
+    // recorded it may be read.
     const candidates = isLacking
       ? await untilAborted(this.exchange.recordIncarnationAt(allSources), signal)
       : allSources;
@@ -110,9 +110,9 @@ export class PartitionTransfer {
       const lacks = (id: string) =>
         unfilled.some((candidate) => reports.get(id)?.partitionStates[candidate] === 'lacking');
       const lostData = unavailable.filter(lacks);
-      const isStuck = isLacking && lostData.length > 0 && !layout.isChanging;
+      const needsOperator = isLacking && lostData.length > 0 && !layout.isChanging;
       const isLossRecorded = true;
-      return isStuck
+      return needsOperator
         ? { blocked: describeBlockedRebuild(nodeId, unavailable, lostData, isLossRecorded) }
         : problem;
     }
@@ -167,7 +167,7 @@ export class PartitionTransfer {
     const reports = await untilAborted(this.exchange.collectReports(layout), signal);
     const bySource = new Map<string, number[]>();
     for (const partition of gained) {
-      // `mustWaitFor` is false for a node that an operator has declared dead.
+      // Do not copy from a node that an operator has declared dead.
       const replicas = idsOf(layout.replicasOf(partition)).filter((id) => layout.mustWaitFor(id));
       if (replicas.length === 0) continue;
       const servingReplicas = replicas.filter(
@@ -183,27 +183,34 @@ export class PartitionTransfer {
       0,
       ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0),
     );
-    const atOnce = Math.min(
+    const concurrentSources = Math.min(
       bySource.size,
       computeRoundTripScale(maxRoundTripMs),
       layout.list.replication,
     );
     let problem: BlockedReason | undefined;
-    const copying = forEachConcurrently([...bySource], atOnce, async ([id, partitions]) => {
-      if (problem !== undefined) return;
-      const isBusy = this.#createBusyCheck(layout, id, reports);
-      const pace = isFirstPass ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * atOnce) : undefined;
-      const bulkCopyIfEmpty = isFirstPass;
-      const rebuild = this.#createRebuild(
-        layout,
-        partitions,
-        bulkCopyIfEmpty,
-        signal,
-        pace,
-        atOnce,
-      );
-      problem = (await rebuild.prefetch(peerOf(id) as Peer, toPartitionSet(partitions))) ?? problem;
-    });
+    const copying = forEachConcurrently(
+      [...bySource],
+      concurrentSources,
+      async ([id, partitions]) => {
+        if (problem !== undefined) return;
+        const isBusy = this.#createBusyCheck(layout, id, reports);
+        const pace = isFirstPass
+          ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * concurrentSources)
+          : undefined;
+        const bulkCopyIfEmpty = isFirstPass;
+        const rebuild = this.#createRebuild(
+          layout,
+          partitions,
+          bulkCopyIfEmpty,
+          signal,
+          pace,
+          concurrentSources,
+        );
+        problem =
+          (await rebuild.prefetch(peerOf(id) as Peer, toPartitionSet(partitions))) ?? problem;
+      },
+    );
     await untilAborted(copying, signal);
     return problem;
   }
@@ -223,7 +230,6 @@ export class PartitionTransfer {
         );
         return true;
       };
-      // A sweep reads all records of the partition, and here drops each one.
       await replica.sweeper.sweep(partition, { drop, isThrottled: busy(), signal });
     }
   }
@@ -258,9 +264,8 @@ export class PartitionTransfer {
   }
 
   /**
-   * Creates a `Rebuild`, the object that copies partitions from sources. It normally compares hash
-   * trees and copies the differences. With `bulkCopyIfEmpty`, it copies empty partitions in pages
-   * instead. `atOnce` is the number of sources that are read in parallel.
+   * Creates the `Rebuild` that copies these partitions. It normally compares hash trees and copies
+   * the differences. With `bulkCopyIfEmpty`, it copies empty partitions in pages instead.
    */
   #createRebuild(
     layout: Layout,
@@ -268,7 +273,7 @@ export class PartitionTransfer {
     bulkCopyIfEmpty: boolean,
     signal: AbortSignal,
     pace?: Pacer,
-    atOnce = 1,
+    concurrentSources = 1,
   ): Rebuild {
     signal.throwIfAborted();
     const { replica, clock, timers } = this.ports;
@@ -278,9 +283,9 @@ export class PartitionTransfer {
     );
     const part = {
       partitions: toPartitionSet(partitions),
-      begun: toPartitionSet(comparedOnly),
+      skipBulkCopy: toPartitionSet(comparedOnly),
       pace,
-      atOnce,
+      concurrentSources,
     };
     return new Rebuild(
       { ...replicaRebuildPorts(replica), clock, timers, placementVersion, part },

@@ -87,7 +87,7 @@ export class PeerConnections implements BackgroundComponent {
     this.#classifier = new PeerClassifier(clusterIdentity, peerMemory);
     peerMemory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
     // When this node's features change, refuse the peers that are no longer compatible, and repeat
-    // the introduction (`announce`) to the others.
+    // the introduction to the others.
     features.onChange = () => {
       for (const [id, peer] of peers) {
         const refusal = features.checkPeerFeatures(id);
@@ -114,7 +114,6 @@ export class PeerConnections implements BackgroundComponent {
       const unlisted = [request.nodeId, nodeId].find((id) => !replica.memberList.layout.has(id));
       if (unlisted !== undefined)
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
-      // Each check returns a refusal, or undefined if it passes.
       const refusal =
         (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
       if (refusal !== undefined) {

@@ -174,7 +174,6 @@ export class Reconfiguration implements BackgroundComponent {
     if (this.#layout.has(nodeId)) return undefined;
     if (memberList.isLost)
       return `a rescue declared ${nodeId} lost, so it serves no requests. Stop it. ${REUSE_AFTER_RESCUE_ADVICE}. Then run \`kvctl cluster add ${nodeId}\``;
-    // `connected` is true while the local replica serves requests.
     return connected
       ? `removed from the cluster by member list ${this.#layout.list.version} or earlier. Stop it; its data folder can be deleted`
       : `it is not a member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
@@ -238,16 +237,15 @@ export class Reconfiguration implements BackgroundComponent {
 
   /** Returns this node's progress report. */
   report(): MemberReport {
-    const { replica, isQuarantined, busy, needsSeeds, certified } = this.ports;
+    const { replica, isQuarantined, busy, needsSeeds, certifiedMember } = this.ports;
     const { memberList, trees } = replica;
-    // Count the records of the partitions that this node serves (`held`), and of those that it is
-    // still copying (`copied`). The state 'ahead' means copying before the switch, and `isUnfilled`
-    // means that the node is a replica already but lacks the data.
-    let held = 0;
+    // Count the records of the partitions that this node serves, and of those that it is still
+    // copying, before or after the switch.
+    let servedRecords = 0;
     let copied = 0;
     memberList.states.forEach((state, partition) => {
       const records = Math.max(trees.counts(partition).records, 0);
-      if (state === 'held') held += records;
+      if (state === 'held') servedRecords += records;
       else if (state === 'ahead' || isUnfilled(state)) copied += records;
     });
     return {
@@ -256,9 +254,9 @@ export class Reconfiguration implements BackgroundComponent {
       isQuarantined: isQuarantined(),
       isBusy: busy(),
       ...(memberList.isLost && { isLost: true }),
-      zone: certified?.zone,
+      zone: certifiedMember?.zone,
       needsSeeds,
-      held,
+      held: servedRecords,
       copied,
     };
   }
@@ -271,14 +269,14 @@ export class Reconfiguration implements BackgroundComponent {
     const { replica, isQuarantined } = this.ports;
     if (!replica.connected) return { blocked: replica.servingState.reason };
     // A blocked change may be waiting for damaged records to be repaired, so report those first.
-    const isStuck = this.#layout.isChanging && this.#blockedReason !== undefined;
-    if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
+    const isBlocked = this.#layout.isChanging && this.#blockedReason !== undefined;
+    if (isBlocked && replica.corruptKeys.length > 0) return DAMAGED;
     // The remaining checks apply only before the switch.
     if (this.#layout.list.next === undefined) return undefined;
-    if (isStuck && replica.isFull && replica.memberList.states.includes('ahead')) return DISK_FULL;
+    if (isBlocked && replica.isFull && replica.memberList.states.includes('ahead'))
+      return DISK_FULL;
     if (replica.corruptKeys.length > 0) return DAMAGED;
     if (replica.stages.size > 0) return STAGED;
-    // A node is quarantined while its clock is wrong.
     if (isQuarantined() && replica.memberList.states.includes('ahead'))
       return { blocked: 'its clock is wrong' };
     if (replica.problem !== undefined) return { blocked: replica.problem };
@@ -370,8 +368,7 @@ export class Reconfiguration implements BackgroundComponent {
     // Collecting reports also fetches any newer list, which may have added this node.
     if (!layout.has(nodeId)) await this.exchange.collectReports(layout);
     if (!layout.has(nodeId) || !layout.isChanging) return POLL_MS;
-    // The voters are the members that choose the next list. The proposer is the connected voter
-    // with the lowest id. `mustWaitFor` excludes nodes that an operator has declared dead.
+    // The proposer is the connected voter with the lowest id that was not declared dead.
     const proposer = layout.voters.find(
       (id) => layout.mustWaitFor(id) && (id === nodeId ? replica : peerOf(id))?.connected === true,
     );

@@ -28,15 +28,13 @@ export class SoleReplicaCheck {
     const { memberList, sweeper, nodeId } = this.replica;
     const checked = this.#checked.get(signal) ?? new Set();
     this.#checked.set(signal, checked);
-    // 'held' is the state of a partition that this node has and serves.
     const unchecked = memberList.partitions(
       (state, candidate) =>
         state === 'held' && !checked.has(candidate) && willBeSoleReplica(layout, candidate, nodeId),
     );
     try {
       for (const partition of unchecked) {
-        // A sweep reads the partition's records from disk, and compares them with its hash tree. If
-        // the two differ, the trees are rebuilt from the disk.
+        // If the records on disk differ from the hash tree, the trees are rebuilt from the disk.
         const swept = await sweeper.sweep(partition, { isThrottled: true, signal });
         if (swept === undefined) return TREES_NOT_READY;
         if (swept.differing > 0) {
@@ -57,7 +55,7 @@ export class SoleReplicaCheck {
 
 /**
  * Whether the node will be the partition's only replica after the change, and another replica
- * exists now that was not declared dead (`mustWaitFor`).
+ * exists now that was not declared dead.
  */
 function willBeSoleReplica(layout: Layout, partition: number, nodeId: string): boolean {
   const planned = idsOf(layout.plannedReplicasOf(partition));

@@ -14,9 +14,8 @@ import type {
 const RPC_TIMEOUT_MS = 5_000;
 
 /**
- * Gets all replicas of one partition to agree on a new tombstone GC horizon, the version up to
- * which they drop tombstones (core/records/horizon.ts). horizon-round.ts calls the steps in this
- * order:
+ * Gets all replicas of one partition to agree on a new horizon (core/records/horizon.ts).
+ * horizon-round.ts calls the steps in this order:
  *
  * 1. `promise`: Replicas reject new writes at or below the horizon.
  * 2. The caller compares the replicas, and continues only if nothing differs at or below the
@@ -30,9 +29,8 @@ const RPC_TIMEOUT_MS = 5_000;
  */
 export class HorizonVote {
   /**
-   * Each replica's *change count* at the time of its promise. It counts the replica's changes at or
-   * below the horizon. A change after the promise may have escaped the comparison, so a replica
-   * seals only if its count is still the same.
+   * Each replica's change count at the time of its promise. A change after the promise may have
+   * escaped the comparison, so a replica seals only if its count is still the same.
    */
   #changeCounts: readonly number[] = [];
   #isSealed = false;

@@ -167,7 +167,7 @@ test('a new cell is checked with the zones that its nodes report', () =>
   withChangingCluster({ zones: ['a', 'a', 'a'], spares: 3 }, async (sim) => {
     // The change names no zones. Each node reports the zone in its identity file (`certified`).
     for (const id of ['n4', 'n5', 'n6'])
-      Object.assign(sim.node(id).reconfiguration.ports, { certified: { id, zone: 'a' } });
+      Object.assign(sim.node(id).reconfiguration.ports, { certifiedMember: { id, zone: 'a' } });
     await sim.change(addingCells('n4 n5 n6'));
     expect(isWhole(sim)).toBe(true);
   }));

@@ -1,7 +1,11 @@
+// The coordinator's limits: invalid requests, admission control, draining, the circuit breaker, and
+// memory. The coordinator is n1. Its three replicas are scripted: each call stays in the replica's
+// `waiting` list until the test answers it.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { PeerState } from '../../../src/coordinator/peers/peer-state.js';
-import { decodeRecord, encodeRecord } from '../../../src/core/records/record.js';
+import { decodeRecord, encodeRecord, HEADER_BYTES } from '../../../src/core/records/record.js';
 import type { ApplyResponse, PrepareCall, ReadCall } from '../../../src/io/messages/peer.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import {
@@ -102,7 +106,7 @@ test.for<[string, TestOperation, RegExp]>([
   ],
   ['a record of another key', putOf('k', recordAt('j', 'v', 0)), /^record: fails its checksum/],
   [
-    'what only a LINEARIZABLE round may write',
+    'a record with a field that only a round may write',
     putOf('k', recordAt('k', 'v', 0, { changed: versionAt(0) })),
     /^record: contains fields that only a LINEARIZABLE round/,
   ],
@@ -122,11 +126,11 @@ test.for<[string, TestOperation, RegExp]>([
     /^addWithTtl: requires LINEARIZABLE/,
   ],
   [
-    'a minVersion that is none',
+    'a minVersion that is too short',
     getOf('k', { minVersion: new Uint8Array(3) }),
     /^minVersion: 3 bytes, a version has 16/,
   ],
-])('%s is refused by its field and bound', ([, operation, message]) => {
+])('%s is refused with an error that names the field and the rule', ([, operation, message]) => {
   const { answers } = createFixture().run(operation);
   expect(answers).toMatchObject([{ code: 'INVALID_ARGUMENT', outcome: 'none' }]);
   expect(answers[0]?.message).toMatch(message);
@@ -149,7 +153,7 @@ test('a request that arrives after its deadline is not started', () => {
   expect(fixture.peers[0].waiting).toEqual([]);
 });
 
-test('requests above the limit on their number are refused at once, and leave nothing behind', () => {
+test('requests above the limit on their number are refused at once, and do not count as in flight', () => {
   const fixture = createFixture({ maxOperations: 2, maxBytes: 1_000_000 });
   fixture.run(put());
   fixture.run(getOf('k'));
@@ -164,14 +168,14 @@ test('requests above the limit on their number are refused at once, and leave no
   expect(fixture.coordinator.counters).toMatchObject({ shed: 1, inFlight: 2 });
 });
 
-test('requests above the limit on bytes are refused, but never a single one', () => {
+test('requests above the limit on bytes are refused, unless nothing else is in flight', () => {
   const fixture = createFixture({ maxOperations: 100, maxBytes: 100 });
   const record = recordAt('k', 'x'.repeat(200), 0);
   expect(fixture.run(putOf('k', record)).answers).toEqual([]);
   expect(fixture.run(putOf('k', record)).answers).toMatchObject([{ code: 'OVERLOADED' }]);
 });
 
-test('drain waits for requests in flight, and new ones are refused', async () => {
+test('a drain waits for the requests in flight, and refuses new ones', async () => {
   const fixture = createFixture();
   const begun = fixture.run(put());
   let isDrained = false;
@@ -189,7 +193,7 @@ test('drain waits for requests in flight, and new ones are refused', async () =>
   expect(isDrained).toBe(true);
 });
 
-test('drain ends after its grace period', async () => {
+test('a drain ends after its grace period', async () => {
   const fixture = createFixture();
   fixture.run(put());
   const drained = fixture.coordinator.drain(50);
@@ -206,7 +210,7 @@ test('a peer counts as reachable only while calls can get to it, and never if it
   expect(fixture.coordinator.canReach('n2')).toBe(false);
 });
 
-test('a peer that keeps failing counts as unreachable until it answers again', async () => {
+test('calls that keep failing for over a second open the circuit breaker, and a response closes it', async () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   for (let i = 0; i < 4; i++) {
@@ -223,7 +227,7 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
   expect(fixture.run(put({ level: 'ALL', deadlineMs: Infinity })).answers).toMatchObject([
     { code: 'NO_QUORUM', outcome: 'none' },
   ]);
-  // If no ping tells more, it gets calls again after a while.
+  // Even without a successful ping, the peer is called again after two seconds.
   await fixture.time.advance(2_000);
   fixture.run(put({ deadlineMs: Infinity }));
   expect(n3.waiting).toHaveLength(1);
@@ -233,7 +237,7 @@ test('a peer that keeps failing counts as unreachable until it answers again', a
   expect(n3.waiting).toHaveLength(1);
 });
 
-test('pings that fail for a second trip a peer too, and one that is answered ends that', async () => {
+test('pings that fail for a second open the circuit breaker, and an answered ping closes it', async () => {
   const { coordinator, time } = createFixture();
   coordinator.recordPing('n2', undefined);
   expect(coordinator.isCircuitOpen('n2')).toBe(false);
@@ -244,11 +248,11 @@ test('pings that fail for a second trip a peer too, and one that is answered end
   expect(coordinator.isCircuitOpen('n2')).toBe(false);
 });
 
-test('a peer that was asked late is not blamed for the time before', async () => {
+test('a call that fails at once does not open the circuit breaker, however old its request is', async () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   for (let i = 0; i < 6; i++) {
-    // So slow that no read is hedged.
+    // Make both peers seem so slow that no read is hedged.
     for (const id of ['n2', 'n3']) fixture.coordinator.recordPing(id, 1_000);
     fixture.run(getOf('k', { deadlineMs: Infinity }));
     n1.answer({ kind: 'absent' });
@@ -261,7 +265,7 @@ test('a peer that was asked late is not blamed for the time before', async () =>
   expect(fixture.coordinator.isCircuitOpen('n3')).toBe(false);
 });
 
-test('reads that wait for a silent peer are hedged, and later ones avoid it', async () => {
+test('reads that wait for a silent peer are hedged, and later reads call another peer first', async () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   fixture.coordinator.recordPing('n2', 1);
@@ -270,6 +274,7 @@ test('reads that wait for a silent peer are hedged, and later ones avoid it', as
     fixture.run(getOf('k', { deadlineMs: Infinity }));
     n1.answer({ kind: 'absent' });
   }
+  // The peer counts as silent after 20 ms (MIN_SILENCE_MS).
   expect(n2.waiting).toHaveLength(30);
   await fixture.time.advance(15);
   expect(n3.waiting).toHaveLength(0);
@@ -283,7 +288,7 @@ test('reads that wait for a silent peer are hedged, and later ones avoid it', as
   expect(next.answers).toMatchObject([{ code: undefined }]);
 });
 
-test('lost calls that time out after a later one was answered do not trip a peer', () => {
+test('calls that time out after a later call was answered do not open the circuit breaker', () => {
   const time = createVirtualTime(0);
   let nowMs = 0;
   const clock = { ...time.clock, monotonicMs: () => nowMs };
@@ -303,7 +308,7 @@ test('lost calls that time out after a later one was answered do not trip a peer
   expect(peer.unavailableReason(nowMs)).toBeUndefined();
 });
 
-test('short deadlines of callers do not trip a peer', async () => {
+test('short deadlines of callers do not open the circuit breaker', async () => {
   const fixture = createFixture();
   for (let i = 0; i < 20; i++) {
     fixture.run(put({ deadlineMs: fixture.time.clock.monotonicMs() + 1 }));
@@ -344,11 +349,11 @@ test('explain shows what every replica holds, also if some cannot be reached, an
   });
 });
 
-test('the clock of the node follows every version that is answered', () => {
+test("the node's clock observes the version that a read returns", () => {
   const fixture = createFixture();
   fixture.run(getOf('k', { level: 'ONE' }));
   const record = recordAt('k', 'v', 7);
-  fixture.peers[0].answer({ kind: 'found', header: record.subarray(0, 25), record });
+  fixture.peers[0].answer({ kind: 'found', header: record.subarray(0, HEADER_BYTES), record });
   expect(fixture.observed).toEqual([versionAt(7)]);
 });
 
@@ -358,19 +363,21 @@ test('a record that was damaged on the network does not count as an answer', () 
   n1.connected = false;
   const record = recordAt('k', 'value', 7);
   const damaged = Uint8Array.from(record);
-  damaged[27] = 0;
+  // Damage a byte of the value.
+  damaged[HEADER_BYTES + 2] = 0;
   const read = fixture.run(getOf('k'));
   n1.answer({ kind: 'failed', code: 'UNAVAILABLE', message: 'broken' });
-  n2.answer({ kind: 'found', header: record.subarray(0, 25) });
-  n3.answer({ kind: 'found', header: damaged.subarray(0, 25), record: damaged });
+  n2.answer({ kind: 'found', header: record.subarray(0, HEADER_BYTES) });
+  n3.answer({ kind: 'found', header: damaged.subarray(0, HEADER_BYTES), record: damaged });
   expect(read.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none' }]);
   expect(read.answers[0]?.message).toContain('n3 refused (sent a record that fails its checksum)');
 });
 
-test('a peer that never answers can hold only a bounded amount of memory; then it gets hints', () => {
+test('a peer that never answers is sent at most 64 MiB, and gets hints for further writes', () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   const record = recordAt('k', 'x'.repeat(1_048_576), 0);
+  // Each write has 1 MiB, so six of the 70 exceed the limit.
   for (let i = 0; i < 70; i++) {
     const { answers } = fixture.run(putOf('k', record));
     n1.answer({ kind: 'applied' });
@@ -413,7 +420,7 @@ test('explain is refused when the node is overloaded or stopping', async () => {
   });
 });
 
-test('a quarantined node issues no stamps, so its versions are right once its clock is', async () => {
+test('a quarantined node stamps no write until its quarantine ends', async () => {
   const fixture = createFixture();
   fixture.quarantined = true;
   await expect(fixture.coordinator.stamp()).rejects.toMatchObject({
@@ -428,6 +435,7 @@ test.each([
   ['reads', () => getOf('k')],
   ['rounds', (key: string) => putOf(key, recordAt(key, 'v', 0), { level: 'LINEARIZABLE' })],
 ])('%s are refused while too many large records wait for a second replica', async (_, make) => {
+  // The limit has room for two of these records, but not for three.
   const fixture = createFixture({ maxOperations: 100, maxBytes: 250_000 });
   const record = recordAt('k', 'x'.repeat(100_000), -1);
   const [near, ...far] = fixture.peers;

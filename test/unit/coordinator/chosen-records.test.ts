@@ -5,8 +5,10 @@ import { bytes } from './fixture.js';
 const KEY_BYTES = 4_096;
 const BOUND_BYTES = 16 * 1024 * 1024;
 const PLACEMENT_VERSION = 1;
+/** The limit on the number of keys, however small their records are. */
+const MAX_KEYS = 16_384;
 
-test('the record chosen last is kept for a bounded number of keys, and the oldest is dropped', () => {
+test('the cache of chosen records is limited in bytes and in keys, and drops the oldest first', () => {
   const chosen = new ChosenRecords(BOUND_BYTES);
   const record = bytes('small');
   const keys = Array.from({ length: 6_000 }, (_, i) => `${i}`.padEnd(KEY_BYTES, '.'));
@@ -18,7 +20,7 @@ test('the record chosen last is kept for a bounded number of keys, and the oldes
 
   const short = Array.from({ length: 20_000 }, (_, i) => `${i}`);
   for (const key of short) chosen.put(key, record, 1, PLACEMENT_VERSION);
-  expect(short.filter((key) => chosen.take(key) !== undefined)).toEqual(short.slice(-16_384));
+  expect(short.filter((key) => chosen.take(key) !== undefined)).toEqual(short.slice(-MAX_KEYS));
 });
 
 test('a record that is larger than the cache evicts only the earlier record of its key', () => {

@@ -1,3 +1,7 @@
+// Recovery from clocks that were ahead. They leave versions in the future, which must neither block
+// nor override later writes. Three nodes have real replicas. Methods take the index of the
+// coordinator, 0 to 2.
+
 import { describe, expect, test } from 'vitest';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -16,8 +20,10 @@ import { Cluster, KEY, recordFor, valueOf } from './rounds-cluster.js';
 
 const HOUR_MS = 3_600_000;
 
-/** A cluster whose clocks were an hour ahead while `meanwhile` ran, and are right now. */
-async function afterwards(meanwhile: (cluster: Cluster) => Promise<unknown>): Promise<Cluster> {
+/**
+ * Returns a cluster whose clocks were an hour ahead while `meanwhile` ran, and are correct again.
+ */
+async function startAfterSkew(meanwhile: (cluster: Cluster) => Promise<unknown>): Promise<Cluster> {
   const cluster = await Cluster.start();
   for (const clock of cluster.clocks) clock.skewMs = HOUR_MS;
   await meanwhile(cluster);
@@ -25,12 +31,16 @@ async function afterwards(meanwhile: (cluster: Cluster) => Promise<unknown>): Pr
   return cluster;
 }
 
-function ahead(cluster: Cluster): Version {
+/** Returns a client's version from a clock that is an hour ahead. */
+function versionAhead(cluster: Cluster): Version {
   const id = cluster.id();
   return { ...id, wallMs: id.wallMs + HOUR_MS };
 }
 
-/** A plain write, as the SDK first sends it. */
+/**
+ * Sends the first attempt of a plain write, which is fresh. `cluster.plain` sends a write that may
+ * be a retry.
+ */
 function put(cluster: Cluster, node: number, value: string, id = cluster.id()) {
   return cluster.run(node, putOf('k', recordFor(value, id), { fresh: true }));
 }
@@ -41,38 +51,44 @@ function versionIn(answer: NodeResponse): Version {
 
 describe('a key that was written while all clocks were ahead', () => {
   test.each([
-    ['a plain write', (cluster: Cluster) => cluster.plain(0, 'wrong', ahead(cluster))],
-    ['a LINEARIZABLE one', (cluster: Cluster) => cluster.put(0, 'wrong', NO_BYTES, ahead(cluster))],
+    ['a plain write', (cluster: Cluster) => cluster.plain(0, 'wrong', versionAhead(cluster))],
+    [
+      'a LINEARIZABLE write',
+      (cluster: Cluster) => cluster.put(0, 'wrong', NO_BYTES, versionAhead(cluster)),
+    ],
     [
       'a delete',
       (cluster: Cluster) => {
-        const tombstone = { version: ahead(cluster), tombstone: true, value: NO_BYTES };
+        const tombstone = { version: versionAhead(cluster), tombstone: true, value: NO_BYTES };
         return cluster.run(0, putOf('k', encodeRecord(KEY, tombstone)));
       },
     ],
-  ])('by %s takes writes at once, each above the one before', async (_, meanwhile) => {
-    const cluster = await afterwards(meanwhile);
-    let last = ahead(cluster);
-    for (const [node, value] of ['a', 'b', 'c', 'd'].entries()) {
-      const isPlain = node % 2 === 0;
-      const answer = isPlain
-        ? await put(cluster, node % 3, value)
-        : await cluster.run(
-            node % 3,
-            putOf('k', recordFor(value, cluster.id()), { fresh: true, level: 'LINEARIZABLE' }),
-          );
-      expect(answer.code).toBeUndefined();
-      expect(answer.shadowingHeader).toBeUndefined();
-      expect(compareVersions(versionIn(answer), last)).toBeGreaterThan(0);
-      last = versionIn(answer);
-      expect(await cluster.get((node + 1) % 3)).toBe(value);
-    }
-    // A millisecond has room for 65,536 writes.
-    expect(last.wallMs - cluster.time.clock.wallMs()).toBeLessThanOrEqual(HOUR_MS + 1);
-  });
+  ])(
+    'by %s accepts new writes at once, each with a higher version than the last',
+    async (_, meanwhile) => {
+      const cluster = await startAfterSkew(meanwhile);
+      let last = versionAhead(cluster);
+      for (const [node, value] of ['a', 'b', 'c', 'd'].entries()) {
+        const isPlain = node % 2 === 0;
+        const answer = isPlain
+          ? await put(cluster, node % 3, value)
+          : await cluster.run(
+              node % 3,
+              putOf('k', recordFor(value, cluster.id()), { fresh: true, level: 'LINEARIZABLE' }),
+            );
+        expect(answer.code).toBeUndefined();
+        expect(answer.shadowingHeader).toBeUndefined();
+        expect(compareVersions(versionIn(answer), last)).toBeGreaterThan(0);
+        last = versionIn(answer);
+        expect(await cluster.get((node + 1) % 3)).toBe(value);
+      }
+      // The versions stay in the same millisecond, whose logical counter has room for 65,536 writes.
+      expect(last.wallMs - cluster.time.clock.wallMs()).toBeLessThanOrEqual(HOUR_MS + 1);
+    },
+  );
 
-  test('accepts more writes than it remembers', async () => {
-    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+  test('accepts more writes than its deduplication table holds', async () => {
+    const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     for (let i = 0; i < MAX_DEDUP_ENTRIES + 10; i++) {
       const level = i % 4 === 0 ? 'QUORUM' : 'LINEARIZABLE';
       const terms = { fresh: true, level, deadlineMs: 60_000 } as const;
@@ -82,7 +98,7 @@ describe('a key that was written while all clocks were ahead', () => {
   });
 
   test('applies a write once, whichever of its attempts is answered', async () => {
-    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     const id = cluster.id();
     const first = await put(cluster, 0, 'a', id);
     expect(versionIn(await cluster.plain(1, 'a', id))).toEqual(versionIn(first));
@@ -92,8 +108,8 @@ describe('a key that was written while all clocks were ahead', () => {
     expect(await cluster.get(0)).toBe('b');
   });
 
-  test('refuses what may be a retry from that time, and still takes the first attempt', async () => {
-    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+  test('refuses a write that may be a retry, and accepts the same write if it is fresh', async () => {
+    const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     const id = cluster.id();
     expect((await cluster.plain(1, 'a', id)).code).toBe('REFUSED');
     expect(await cluster.get(2)).toBe('wrong');
@@ -114,8 +130,8 @@ describe('a key that was written while all clocks were ahead', () => {
     expect(await cluster.get(2)).toBe('a');
   });
 
-  test('never applies a write that has lost, however much it has forgotten since', async () => {
-    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+  test('never applies a write that was shadowed, even after the deduplication table has evicted it', async () => {
+    const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     const late = cluster.id();
     await put(cluster, 0, 'first');
     expect((await cluster.plain(1, 'a', late)).shadowingHeader).toBeDefined();
@@ -128,11 +144,12 @@ describe('a key that was written while all clocks were ahead', () => {
 
   test.each([
     ['a plain write', 0],
-    ['more LINEARIZABLE ones than it remembers', 2 * MAX_DEDUP_ENTRIES],
-  ])('by %s takes those of a hundred clients at once', async (_name, linear) => {
-    const cluster = await afterwards(async (one) => {
-      await one.plain(0, 'wrong', ahead(one));
-      for (let i = 0; i < linear; i++) await one.put(0, 'wrong', NO_BYTES, ahead(one));
+    ['more LINEARIZABLE writes than its deduplication table holds', 2 * MAX_DEDUP_ENTRIES],
+  ])('by %s accepts concurrent writes of a hundred clients', async (_name, linearizableWrites) => {
+    const cluster = await startAfterSkew(async (one) => {
+      await one.plain(0, 'wrong', versionAhead(one));
+      for (let i = 0; i < linearizableWrites; i++)
+        await one.put(0, 'wrong', NO_BYTES, versionAhead(one));
     });
     const terms = { fresh: true, level: 'LINEARIZABLE', deadlineMs: 60_000 } as const;
     const writes = Array.from({ length: 100 }, (_, i) =>
@@ -145,7 +162,7 @@ describe('a key that was written while all clocks were ahead', () => {
   });
 
   test('never applies a request after its outcome was asked for', async () => {
-    const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
+    const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     const id = cluster.id();
     expect((await cluster.outcome(1, id)).code).toBe('REFUSED');
     const fresh = { fresh: true, level: 'LINEARIZABLE' } as const;
@@ -159,7 +176,7 @@ describe('a key that was written while all clocks were ahead', () => {
     const [first, second] = cluster.clocks;
     for (const clock of [first, second]) if (clock !== undefined) clock.skewMs = HOUR_MS;
     cluster.cut.add('n3');
-    await cluster.plain(0, 'wrong', ahead(cluster));
+    await cluster.plain(0, 'wrong', versionAhead(cluster));
     for (const clock of cluster.clocks) clock.skewMs = 0;
     cluster.cut.clear();
     expect((await put(cluster, 2, 'a')).shadowingHeader).toBeUndefined();
@@ -170,11 +187,11 @@ describe('a key that was written while all clocks were ahead', () => {
     expect(result).toBe(RESULT_CODES.applied);
   });
 
-  test('on one replica only, does not hide later writes that were acknowledged', async () => {
+  test('does not shadow later writes if only one replica has it', async () => {
     const cluster = await Cluster.start();
     for (const clock of cluster.clocks) clock.skewMs = HOUR_MS;
     for (const node of ['n2', 'n3']) cluster.cut.add(node);
-    await cluster.run(0, putOf('k', recordFor('wrong', ahead(cluster)), { level: 'ONE' }));
+    await cluster.run(0, putOf('k', recordFor('wrong', versionAhead(cluster)), { level: 'ONE' }));
     for (const clock of cluster.clocks) clock.skewMs = 0;
     cluster.cut.clear();
     for (const node of [0, 1, 2]) {
@@ -183,9 +200,9 @@ describe('a key that was written while all clocks were ahead', () => {
     }
   });
 
-  test('or was not, accepts writes even if a tombstone GC horizon came from those clocks', async () => {
+  test('accepts fresh writes if its horizon is in the future, even if it has no record', async () => {
     const cluster = await Cluster.start();
-    const horizon = encodeVersion(ahead(cluster));
+    const horizon = encodeVersion(versionAhead(cluster));
     const states = [
       { promised: horizon, sealed: horizon, committed: horizon },
       { promised: horizon, sealed: horizon, committed: NO_HORIZON },
@@ -206,7 +223,7 @@ describe('a key that was written while all clocks were ahead', () => {
       });
       expect(await cluster.get(node)).toBe(value);
     }
-    // Nobody can tell whether this write was a retry from before.
+    // This write is not fresh, so it could be a retry from before the horizon.
     expect((await cluster.plain(0, 'd')).code).toBe('REFUSED');
   });
 });

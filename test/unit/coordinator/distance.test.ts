@@ -1,3 +1,6 @@
+// The effects of network latency, in a simulated cluster: the round trips of each operation, and
+// the features that adapt to distance.
+
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
@@ -9,11 +12,15 @@ import { createVirtualTime } from '../../support/virtual-time.js';
 
 const PAGE = join(ROOT, 'cluster/docs/networks.md');
 const ROUND_TRIP_MS = 120;
+/** The machines of the simulation: three nodes, and then the client. */
 const NODES = [0, 1, 2];
 const CLIENT = 3;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
-/** By the first cell of their row on the page. `a` and `b` have values, and are not contended. */
+/**
+ * The operations in the table of round trips in networks.md, by the first cell of their row. The
+ * keys `a` and `b` have values, and are not contended.
+ */
 const OPERATIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   '`get` at `ONE`': (kv) => kv.get('a', { consistency: 'ONE' }),
   '`put` at `ONE`': (kv) => kv.put('a', '', { consistency: 'ONE' }),
@@ -37,7 +44,8 @@ const OPERATIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   '`atomic` of two keys': (kv) => kv.atomic(['a', 'b'], () => ['', '']),
 };
 
-function setApart(
+/** Puts a round trip of `roundTripMs` between each of `some` machines and each of the `others`. */
+function setDistance(
   { world }: SimCluster,
   some: readonly number[],
   others: readonly number[],
@@ -51,10 +59,13 @@ function setApart(
   }
 }
 
-/** How often each operation crosses between these machines and the nodes, and back. */
+/**
+ * Returns the round trips that each operation takes if the `far` machines are distant from the
+ * nodes.
+ */
 function roundTripsFrom(far: readonly number[]): Promise<number[]> {
   return withSimCluster(3, {}, async (sim) => {
-    setApart(sim, far, NODES);
+    setDistance(sim, far, NODES);
     const connected = await sim.connect();
     const counts = [];
     for (const [name, operation] of Object.entries(OPERATIONS)) {
@@ -80,7 +91,7 @@ test('a scan of a distant cluster takes larger pages', () =>
   withSimCluster(3, {}, async (sim) => {
     const near = await sim.connect();
     await near.putMany(Array.from({ length: 8_000 }, (_, i) => [`k${i}`, ''] as const));
-    setApart(sim, [CLIENT], NODES);
+    setDistance(sim, [CLIENT], NODES);
     const far = await sim.connect();
     const { wallMs } = sim;
     let keys = 0;
@@ -90,10 +101,12 @@ test('a scan of a distant cluster takes larger pages', () =>
 
 test('a write does not abort a transaction that only waits for distant nodes', () =>
   withSimCluster(3, {}, async (sim) => {
-    setApart(sim, NODES, NODES, 400);
+    setDistance(sim, NODES, NODES, 400);
     const [one, other] = [await sim.connect(), await sim.connect()];
+    // Let the nodes measure each other's response times.
     for (let i = 0; i < 60; i++) await other.put(`warm ${i}`, '', LINEARIZABLE);
     const commit = one.transaction().put('a', '').put('b', '').commit();
+    // Write both keys while the commit is in progress, just over one round trip after it began.
     await sim.sleep(450);
     await Promise.all([
       commit,
@@ -103,9 +116,9 @@ test('a write does not abort a transaction that only waits for distant nodes', (
     expect(await one.getMany(['a', 'b'], LINEARIZABLE)).toEqual(['later', 'later']);
   }));
 
-test('a lock whose responses all take most of its time to live fails when its wait is over', () =>
+test('a lock fails after waitMs if a round trip takes most of its time to live', () =>
   withSimCluster(3, {}, async (sim) => {
-    setApart(sim, [CLIENT], NODES);
+    setDistance(sim, [CLIENT], NODES);
     const kv = await sim.connect();
     const locking = kv.lock('short', { ttlMs: 1.5 * ROUND_TRIP_MS, waitMs: 1_000 });
     await expect(Promise.race([locking, sim.sleep(5_000)])).rejects.toMatchObject({
@@ -116,7 +129,7 @@ test('a lock whose responses all take most of its time to live fails when its wa
     expect(await kv.lock('short', { ttlMs: 10_000, waitMs: 1_000 })).toMatchObject({ held: true });
   }));
 
-test('a waiter for a lock that was passed only because it is far away gets longer turns', async () => {
+test('each time that a distant waiter misses its turn for a lock and returns, turns last twice as long', async () => {
   const time = createVirtualTime(0);
   const queues = new LockQueues(time, { listeners: new Set() }, false);
   const [key, far] = [Buffer.from('lock'), Uint8Array.of(1)];
@@ -124,6 +137,7 @@ test('a waiter for a lock that was passed only because it is far away gets longe
   for (let round = 0; round < 3; round++) {
     await queues.wait(key, far, 5_000);
     const sinceMs = time.clock.monotonicMs();
+    // The distant waiter has its turn, and never uses it. Measure how long the next waiter waits.
     void queues
       .wait(key, Uint8Array.of(2, round), 5_000)
       .then(() => turnsMs.push(time.clock.monotonicMs() - sinceMs));

@@ -1,3 +1,5 @@
+// Builds a coordinator in virtual time, and the records and operations that tests give it.
+
 import type { IncarnationChanges } from '../../../src/coordinator/peers/incarnations.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
@@ -43,7 +45,7 @@ export function recordAt(
   });
 }
 
-/** A placement in which every key has the preference list that `lists` gives its partition. */
+/** Returns a placement in which `listOf` gives the preference list of each partition. */
 export function placementOf(
   nodes: readonly { readonly id: string; readonly zone: string }[],
   listOf: (partition: number) => readonly number[],
@@ -57,11 +59,13 @@ export function placementOf(
   };
 }
 
+/** A coordinator, its virtual time, and what it has reported to the rest of its node. */
 export interface World {
   readonly time: VirtualTime;
   readonly coordinator: NodeCoordinator;
-  /** Hints in order, such as `n2 owed k`. */
+  /** The hints that were stored, in order. `n2 k` means that n2 has missed a write to the key k. */
   readonly hinted: string[];
+  /** The versions that the coordinator has passed to the node's clock. */
   readonly observed: Version[];
   /** Nodes that answered while they were suspected or believed dead. */
   readonly alive: string[];
@@ -114,13 +118,13 @@ export function createWorld(options: WorldOptions): World {
   return world;
 }
 
-/** An operation at QUORUM, with these changes. */
+/** How an operation differs from the default, which is at QUORUM and has a deadline of 1,000 ms. */
 export interface OperationInput extends Partial<CallOptions> {
   readonly deadlineMs?: number;
   readonly fresh?: boolean;
 }
 
-/** An operation and its answers. There must be exactly one. */
+/** An operation that collects its responses. A correct coordinator gives exactly one. */
 export interface TestOperation extends Operation {
   readonly answers: NodeResponse[];
 }
@@ -140,8 +144,8 @@ export function operationOf(
   input: OperationInput = {},
 ): TestOperation {
   const answers: NodeResponse[] = [];
-  const { deadlineMs = 1_000, fresh = false, ...said } = input;
-  const options = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM' as const, ...said };
+  const { deadlineMs = 1_000, fresh = false, ...overrides } = input;
+  const options = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM' as const, ...overrides };
   return {
     kind,
     key,

@@ -1,3 +1,6 @@
+// What scans and snapshot pages return and cost in clusters with key groups and cells. The replicas
+// are in memory, and count their calls and the keys that they read.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -18,18 +21,28 @@ const KINDS: [string, ScanInput][] = [
   ['reverse scan', { reverse: true }],
   ['snapshot', SNAPSHOT],
 ];
-const BOTH = { cells: true, keyGroups: true };
+const CELLS_AND_GROUPS = { cells: true, keyGroups: true };
 
 function replicasOf({ placement, peers }: Cluster, key: string, keyGroups = true): MemoryPeer[] {
   const members = placement.preference[partitionOf(hashKey(bytes(key), keyGroups))] ?? [];
   return peers.filter(({ nodeId }) => members.some((at) => placement.members[at]?.id === nodeId));
 }
 
+/**
+ * Returns `count` sorted keys, in key groups of `groupSize` keys that are named `{0}`, `{1}` and so
+ * on.
+ */
 function keysOf(count: number, groupSize: number): string[] {
   return Array.from({ length: count }, (_, i) => `{${Math.floor(i / groupSize)}}/${i}`).sort();
 }
 
-function createFilled(nodes: number, settings: typeof BOTH, keys: string[], value = 'v'): Cluster {
+/** Returns a cluster in which each key is on all three of its replicas. */
+function createFilledCluster(
+  nodes: number,
+  settings: typeof CELLS_AND_GROUPS,
+  keys: string[],
+  value = 'v',
+): Cluster {
   const cluster = createCluster(nodes, 3, settings);
   for (const key of keys) {
     const record = recordAt(key, value, 1);
@@ -38,7 +51,10 @@ function createFilled(nodes: number, settings: typeof BOTH, keys: string[], valu
   return cluster;
 }
 
-/** Scans to the end, and counts what that takes. */
+/**
+ * Scans to the end. Returns the size of each page, the number of calls to replicas, and the number
+ * of keys that the replicas read.
+ */
 async function measure(cluster: Cluster, input: ScanInput) {
   const pages: number[] = [];
   for (let token: Uint8Array | undefined; token?.length !== 0;) {
@@ -57,7 +73,11 @@ function rangeOf(group: number) {
 describe.each(KINDS)('a %s', (_, kind) => {
   test('within a group takes two calls for each full page, while all other nodes are down', async () => {
     for (const group of [0, 1, 2, 3]) {
-      const cluster = createFilled(9, { ...BOTH, cells: false }, keysOf(400, 100));
+      const cluster = createFilledCluster(
+        9,
+        { ...CELLS_AND_GROUPS, cells: false },
+        keysOf(400, 100),
+      );
       const replicas = replicasOf(cluster, `{${group}}`);
       for (const peer of cluster.peers) peer.connected = replicas.includes(peer);
       const cost = await measure(cluster, { ...kind, ...rangeOf(group), limit: 40 });
@@ -70,15 +90,16 @@ describe.each(KINDS)('a %s', (_, kind) => {
   });
 
   test.each([1, 3, 20, 100, 650])(
-    'across groups of %i keys in four cells takes no more calls or reads than without either',
+    'across groups of %i keys in four cells takes no more calls or reads than without groups and cells',
     async (size) => {
       const [keys, input] = [keysOf(1_250, size), { ...kind, limit: 100 }];
       const plain = await measure(
-        createFilled(12, { cells: false, keyGroups: false }, keys),
+        createFilledCluster(12, { cells: false, keyGroups: false }, keys),
         input,
       );
-      const grouped = await measure(createFilled(12, BOTH, keys), input);
-      // A group that spans pages ends with a short one.
+      const grouped = await measure(createFilledCluster(12, CELLS_AND_GROUPS, keys), input);
+      // The keys fill 13 pages. Each of the two groups that are larger than a page adds a short
+      // page.
       expect(grouped.pages.length).toBeLessThanOrEqual(size > 100 ? 15 : 13);
       expect(grouped.calls).toBeLessThanOrEqual(size > 100 ? plain.calls / 2 : plain.calls);
       expect(grouped.examined).toBeLessThanOrEqual(plain.examined);
@@ -86,19 +107,20 @@ describe.each(KINDS)('a %s', (_, kind) => {
   );
 
   test('across groups without cells has full pages, and reads fewer than five records for each key', async () => {
-    const cluster = createFilled(9, { ...BOTH, cells: false }, keysOf(450, 50));
+    const cluster = createFilledCluster(9, { ...CELLS_AND_GROUPS, cells: false }, keysOf(450, 50));
     const { pages, examined } = await measure(cluster, { ...kind, limit: 100 });
     expect(pages).toEqual([100, 100, 100, 100, 50]);
     expect(examined).toBeLessThan(5 * 450);
   });
 
   test('across groups of large values fills its pages up to their size limit', async () => {
-    const cluster = createFilled(12, BOTH, keysOf(35, 7), 'v'.repeat(100_000));
+    // Ten of these values fit in a page of 1 MiB.
+    const cluster = createFilledCluster(12, CELLS_AND_GROUPS, keysOf(35, 7), 'v'.repeat(100_000));
     expect((await measure(cluster, kind)).pages).toEqual([10, 10, 10, 5]);
   });
 
-  test('goes on without a node that fails when it is asked for the rest of a page', async () => {
-    const cluster = createFilled(9, BOTH, keysOf(200, 200));
+  test('continues without a node that fails when it is asked for the rest of a page', async () => {
+    const cluster = createFilledCluster(9, CELLS_AND_GROUPS, keysOf(200, 200));
     const [failing] = replicasOf(cluster, '{0}') as [MemoryPeer];
     failing.fate = () => (failing.scans.length > 1 ? 'is lost before' : 'works');
     const page = (await cluster.scan({ ...kind, limit: 100 })) as NodePage;
@@ -108,7 +130,7 @@ describe.each(KINDS)('a %s', (_, kind) => {
   test('fails rather than skip a key that no replica can read, wherever it is in a page', async () => {
     const keys = keysOf(100, 100);
     for (const key of [keys[0], keys[99]] as string[]) {
-      const cluster = createFilled(9, BOTH, keys);
+      const cluster = createFilledCluster(9, CELLS_AND_GROUPS, keys);
       for (const peer of replicasOf(cluster, key)) peer.corrupt.add(key);
       await expect(cluster.scanAll({ ...kind, limit: 100 })).rejects.toThrow(
         kind === SNAPSHOT ? 'damaged record' : 'RECORD_CORRUPT',
@@ -135,7 +157,7 @@ describe.each(KINDS)('a %s', (_, kind) => {
     await fc.assert(
       fc.asyncProperty(scene, async ({ writes, gte, lt, limit, scanWork, cells }) => {
         const deleted = writes.filter(({ tombstone }) => tombstone).map(({ key }) => key);
-        const cluster = createFilled(9, { ...BOTH, cells }, deleted);
+        const cluster = createFilledCluster(9, { ...CELLS_AND_GROUPS, cells }, deleted);
         for (const peer of cluster.peers) peer.scanWork = scanWork;
         for (const { key, tombstone, missedBy } of writes) {
           for (const [at, peer] of replicasOf(cluster, key).entries())
@@ -155,25 +177,28 @@ describe.each(KINDS)('a %s', (_, kind) => {
 });
 
 test('a replica that counts the keys of its own group asks one other replica for a digest', async () => {
-  const cluster = createFilled(6, BOTH, keysOf(200, 20));
+  const cluster = createFilledCluster(6, CELLS_AND_GROUPS, keysOf(200, 20));
   const group = [0, 1, 2, 3, 4].findIndex(
     (one) => replicasOf(cluster, `{${one}}`)[0]?.nodeId === 'n1',
   );
   const page = await cluster.scan({ ...rangeOf(group), keysOnly: true, countOnly: true });
+  // A count returns 2 of the group's 20 keys, and the number of the others.
   expect(page).toMatchObject({ entries: { length: 2 }, omitted: 18 });
   const scans = cluster.peers.flatMap((peer) => peer.scans);
   expect(scans.map(({ asDigest }) => asDigest)).toEqual([false, true]);
 });
 
-test('key groups do not change what a scan of three nodes takes', async () => {
+test('key groups do not change the cost of a scan in a cluster of three nodes', async () => {
   const keys = keysOf(300, 75);
   const costOf = (keyGroups: boolean) =>
-    measure(createFilled(3, { cells: false, keyGroups }, keys), { limit: 20 });
+    measure(createFilledCluster(3, { cells: false, keyGroups }, keys), { limit: 20 });
   expect(await costOf(true)).toEqual(await costOf(false));
 });
 
 test('a scan asks the members of each cell that respond fastest', async () => {
-  const cluster = createFilled(6, BOTH, keysOf(100, 1));
+  const cluster = createFilledCluster(6, CELLS_AND_GROUPS, keysOf(100, 1));
+  // The cells are n1 to n3, and n4 to n6. The pings make n2 and n4 slower than the unmeasured
+  // nodes.
   for (const nodeId of ['n2', 'n4']) cluster.coordinator.recordPing(nodeId, 1);
   await cluster.scan();
   expect(cluster.peers.map(({ scans }) => scans.length)).toEqual([1, 0, 1, 0, 1, 1]);

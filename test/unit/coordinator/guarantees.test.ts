@@ -1,3 +1,5 @@
+// Checks the consistency guarantees of plain requests on random histories with faulty replicas.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
@@ -17,6 +19,7 @@ import { MemoryPeer, type Fate } from './memory-peer.js';
 
 const LEVELS: readonly Consistency[] = ['ONE', 'TWO', 'QUORUM', 'ALL'];
 
+/** An operation that has been answered. */
 interface Done {
   readonly operation: TestOperation;
   readonly startedMs: number;
@@ -29,8 +32,8 @@ function recordOf({ operation }: Done): Uint8Array | undefined {
 }
 
 /**
- * A random history of one key. Three replicas and three coordinators share a network that delays,
- * refuses and loses some of the calls.
+ * Runs 30 random reads and writes of one key. Three replicas and three coordinators share a network
+ * that delays calls, and refuses or loses `faultShare` of them.
  */
 async function history(seed: number, faultShare: number, levels: readonly Consistency[]) {
   const random = seededRandom(seed);
@@ -79,7 +82,7 @@ async function history(seed: number, faultShare: number, levels: readonly Consis
 
 const seeds = fc.integer({ min: 0, max: 2 ** 31 });
 
-test('every request is answered once, and leaves nothing behind', async () => {
+test('every request is answered exactly once, and leaves no request or timer behind', async () => {
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
       const { begun, worlds, time } = await history(seed, 0.2, LEVELS);
@@ -114,7 +117,7 @@ test('a write is on as many disks as its level needs, and on none if its outcome
   );
 });
 
-test('QUORUM reads return every write acknowledged before, and never go backwards', async () => {
+test('QUORUM reads return every write that was acknowledged earlier, and never go backward', async () => {
   let answeredReads = 0;
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
@@ -127,7 +130,7 @@ test('QUORUM reads return every write acknowledged before, and never go backward
           const known = recordOf(before);
           if (before.answeredMs > read.startedMs || known === undefined) continue;
           const record = recordOf(read);
-          expect(record, 'what was acknowledged is there').toBeDefined();
+          expect(record, 'an acknowledged write is found').toBeDefined();
           if (record !== undefined) {
             expect(compareRecords(record, known)).toBeGreaterThanOrEqual(0);
           }
@@ -136,10 +139,10 @@ test('QUORUM reads return every write acknowledged before, and never go backward
     }),
     { seed: 23, numRuns: 30 },
   );
-  expect(answeredReads, 'the network is not so bad that nothing is shown').toBeGreaterThan(100);
+  expect(answeredReads, 'enough reads succeed for the test to mean something').toBeGreaterThan(100);
 });
 
-test('a read at ONE returns every write acknowledged at ALL before', async () => {
+test('a read at ONE returns every write that was acknowledged earlier at ALL', async () => {
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
       const { done } = await history(seed, 0.05, ['ONE', 'ALL']);

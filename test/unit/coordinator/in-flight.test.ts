@@ -6,7 +6,7 @@ import {
 } from '../../../src/coordinator/in-flight.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
-test('one timer serves all requests, also those that begin during a sweep', async () => {
+test('one timer serves all requests, including those that start while it expires others', async () => {
   const time = createVirtualTime();
   const inFlight = new InFlight(time.clock, time.timers, DEFAULT_IN_FLIGHT);
   class Request extends InFlightRequest {
@@ -17,7 +17,6 @@ test('one timer serves all requests, also those that begin during a sweep', asyn
       inFlight.add(new Request());
     }
     cancel(): void {}
-    serves = () => false;
   }
   inFlight.add(new Request());
   await time.advance(100);

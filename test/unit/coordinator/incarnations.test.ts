@@ -22,19 +22,19 @@ function setUp() {
   return {
     ...world,
     peer: (id: string) => peers.get(id) as ScriptedPeer,
-    forgets: (id: string) => changed.set(id, ++incarnations.version),
+    loseData: (id: string) => changed.set(id, ++incarnations.version),
   };
 }
 
 const RECORD = recordAt('k', 'v', 0);
 
 describe('an answer from before a data loss', () => {
-  test('does not count for a write if a later answer reports the new incarnation', () => {
-    const { coordinator, peer, forgets, hinted } = setUp();
+  test('does not count for a write if the loss is reported before a quorum is complete', () => {
+    const { coordinator, peer, loseData, hinted } = setUp();
     const put = putOf('k', RECORD, { receipt: true });
     coordinator.execute(put);
     peer('n3').answer({ kind: 'applied' });
-    forgets('n3');
+    loseData('n3');
     peer('n1').answer({ kind: 'applied' });
     expect(put.answers).toEqual([]);
     peer('n2').answer({ kind: 'applied' });
@@ -43,12 +43,12 @@ describe('an answer from before a data loss', () => {
   });
 
   test('leaves the outcome of a failed write unknown', () => {
-    const { coordinator, peer, forgets } = setUp();
+    const { coordinator, peer, loseData } = setUp();
     const put = putOf('k', RECORD);
     coordinator.execute(put);
     peer('n3').answer({ kind: 'applied' });
     peer('n2').answer({ kind: 'refused', code: 'STORE_FAILED', message: 'full' });
-    forgets('n3');
+    loseData('n3');
     peer('n1').answer({ kind: 'applied' });
     expect(put.answers).toMatchObject([
       {
@@ -59,11 +59,11 @@ describe('an answer from before a data loss', () => {
     ]);
   });
 
-  test('does not count if it arrives late, while answers of other replicas do', () => {
-    const { coordinator, peer, forgets } = setUp();
+  test('does not count if it arrives after the loss was reported', () => {
+    const { coordinator, peer, loseData } = setUp();
     const put = putOf('k', RECORD);
     coordinator.execute(put);
-    forgets('n2');
+    loseData('n2');
     peer('n2').answer({ kind: 'applied' });
     peer('n1').answer({ kind: 'applied' });
     expect(put.answers).toEqual([]);
@@ -72,25 +72,25 @@ describe('an answer from before a data loss', () => {
   });
 
   test('does not count for a read, which asks another replica', () => {
-    const { coordinator, peer, forgets } = setUp();
+    const { coordinator, peer, loseData } = setUp();
     const get = getOf('k');
     coordinator.execute(get);
     peer('n1').answer({ kind: 'found', header: headerOf(RECORD), record: RECORD });
-    forgets('n1');
+    loseData('n1');
     peer('n2').answer({ kind: 'found', header: headerOf(RECORD) });
     expect(get.answers).toEqual([]);
     peer('n3').answer({ kind: 'found', header: headerOf(RECORD) });
     expect(get.answers).toMatchObject([{ code: undefined, record: RECORD }]);
   });
 
-  test('does not count for a read that had relied on its copy', () => {
-    const { coordinator, peer, forgets } = setUp();
+  test('does not count for a read whose repair relied on the lost copy', () => {
+    const { coordinator, peer, loseData } = setUp();
     const get = getOf('k');
     coordinator.execute(get);
     peer('n1').answer({ kind: 'found', header: headerOf(RECORD), record: RECORD });
     // n2 lacks the record, and gets it. Meanwhile the only replica that had it loses its data.
     peer('n2').answer({ kind: 'absent' });
-    forgets('n1');
+    loseData('n1');
     peer('n2').answer({ kind: 'applied' });
     expect(get.answers).toEqual([]);
     peer('n3').answer({ kind: 'applied' });
@@ -98,8 +98,8 @@ describe('an answer from before a data loss', () => {
   });
 
   test('does not affect later requests', () => {
-    const { coordinator, peer, forgets } = setUp();
-    forgets('n2');
+    const { coordinator, peer, loseData } = setUp();
+    loseData('n2');
     const put = putOf('k', RECORD);
     coordinator.execute(put);
     peer('n2').answer({ kind: 'applied' });

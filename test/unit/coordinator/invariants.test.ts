@@ -1,3 +1,7 @@
+// The coordinator's assertions. Most tests plant a defect, with a mock or with impossible input,
+// and check that an assertion stops it. The others check that valid but unusual input fails no
+// assertion.
+
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import type { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
 import { assertMayPropose } from '../../../src/coordinator/paxos/invariants.js';
@@ -43,12 +47,12 @@ function coordinatorOf(replicas: readonly number[]): NodeCoordinator {
   return createWorld({ placement, peerOf }).coordinator;
 }
 
-test('a node never counts as two replicas of a key', () => {
+test('a placement that lists a node twice, or an unknown node, fails an assertion', () => {
   expectFailedAssertion(() => coordinatorOf([0, 1, 1]).execute(getOf('k')), 'different members');
   expectFailedAssertion(() => coordinatorOf([0, 1, 3]).execute(getOf('k')), 'different members');
 });
 
-test('a read does not return a record that too few replicas hold', async () => {
+test('with a planted defect that ends a read too early, the read fails instead of returning its record', async () => {
   const cluster = await Cluster.start();
   await cluster.plain(0, 'a');
   vi.spyOn(ReadTally.prototype, 'next').mockReturnValueOnce({ kind: 'respond' });
@@ -58,7 +62,7 @@ test('a read does not return a record that too few replicas hold', async () => {
   expect(takeFailedAssertions()).toEqual([expect.stringContaining('too few replicas')]);
 });
 
-test('a round never proposes a record whose version is not its ballot', async () => {
+test('with a planted defect that proposes a record without the ballot as its version, no accept is sent', async () => {
   const cluster = await Cluster.start();
   vi.spyOn(Round.prototype, 'propose').mockImplementationOnce(function (this: Round) {
     this.propose(recordFor('b', cluster.id()));
@@ -71,7 +75,7 @@ test('a round never proposes a record whose version is not its ballot', async ()
   expect(await cluster.get(1)).toBe('c');
 });
 
-test('a quorum is at least a majority', () => {
+test('a quorum that is less than a majority fails an assertion', () => {
   const peers = [{}, {}] as PeerState[];
   expectFailedAssertion(() => new Route(peers, 1, 1), 'would not overlap');
 });
@@ -84,13 +88,14 @@ test('a query for the outcome of the highest request id fails no assertion', asy
   });
 });
 
-test('writes that share a round get versions above a change between their stamps', async () => {
+test('writes that share a round get versions above a change that another node made between their stamps', async () => {
   const cluster = await Cluster.start();
   const puts = ['a', 'b', 'c', 'd'].map((value) => linear(value, NO_BYTES, cluster.id()));
   const wallMs = cluster.time.clock.wallMs() + 200;
   const between = { ...at(wallMs), logical: 2, writerLo: 2 };
   vi.spyOn(cluster.replicas[1] as LocalReplica, 'stamp').mockResolvedValue(between);
-  // The first put has a round of its own. The others have their stamps when n2 writes the key.
+  // The first put has a round of its own. The other three share a round, and n2 writes the key just
+  // after they have taken their stamps, with a version between those stamps.
   let logical = 0;
   let written: Promise<unknown> | undefined;
   vi.spyOn(cluster.replicas[0] as LocalReplica, 'stamp').mockImplementation(async () => {
@@ -129,10 +134,10 @@ describe('a proposal', () => {
   });
 
   test.each([
-    [committedAt(2), ABORTED],
-    [ABORTED, committedAt(2)],
-    [committedAt(2), committedAt(3)],
-  ])('never changes a decision (%#)', (first, second) => {
+    ['a commit to an abort', { first: committedAt(2), second: ABORTED }],
+    ['an abort to a commit', { first: ABORTED, second: committedAt(2) }],
+    ['the version of a commit', { first: committedAt(2), second: committedAt(3) }],
+  ])('that would change %s fails an assertion', (_, { first, second }) => {
     setAssertionMode('production');
     const step = { kind: 'decide', proposed: second } as const;
     const found = proposeDecision(key, { ...step, proposed: first }, prepared);
@@ -143,7 +148,7 @@ describe('a proposal', () => {
     );
   });
 
-  test('keeps an undecided intent, which only tests check', () => {
+  test('that drops an undecided intent fails an assertion, but only outside production', () => {
     const intent = encodeIntent(
       { decisionKey: key, attempt: '01', startedWallMs: 1, write: undefined },
       at(2),
@@ -155,7 +160,7 @@ describe('a proposal', () => {
     expect(propose).not.toThrow();
   });
 
-  test('never keeps the intent that it is to resolve', () => {
+  test('that keeps the intent that it should resolve fails an assertion', () => {
     setAssertionMode('production');
     const intent = encodeIntent(
       { decisionKey: key, attempt: '01', startedWallMs: 1, write: undefined },
@@ -169,7 +174,7 @@ describe('a proposal', () => {
     expect(resolving('02')).not.toThrow();
   });
 
-  test('never builds on a record from a higher ballot', async () => {
+  test('is not sent if a planted defect makes the prepare return a record above the ballot', async () => {
     const cluster = await Cluster.start();
     const later = recordFor('b', at(cluster.time.clock.wallMs() + 60_000));
     vi.spyOn(PrepareTally.prototype, 'record', 'get').mockReturnValue(later);

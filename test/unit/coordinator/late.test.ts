@@ -24,14 +24,17 @@ function answeredLate(operation: TestOperation, answer: ApplyResponse | ReadResp
   second?.answer(answer);
 }
 
-test('a write ignores answers after its deadline: the replica may have lost the record since', () => {
+test('a write does not count an answer that arrives after its deadline', () => {
   const put = putOf('k', RECORD);
   answeredLate(put, { kind: 'applied' });
   expect(put.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'unknown' }]);
 });
 
-test.each(['QUORUM', 'LINEARIZABLE'] as const)('nor does a read at %s', (level) => {
-  const get = getOf('k', { level });
-  answeredLate(get, { kind: 'found', header: headerOf(RECORD), record: RECORD });
-  expect(get.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'none' }]);
-});
+test.each(['QUORUM', 'LINEARIZABLE'] as const)(
+  'a read at %s does not count an answer that arrives after its deadline',
+  (level) => {
+    const get = getOf('k', { level });
+    answeredLate(get, { kind: 'found', header: headerOf(RECORD), record: RECORD });
+    expect(get.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'none' }]);
+  },
+);

@@ -1,3 +1,6 @@
+// A lock queue outlives the call that created it. It must copy the key and the ticket, and not into
+// Node.js's shared buffer pool, or it would keep a much larger buffer alive.
+
 import { expect, test } from 'vitest';
 import { LockQueues } from '../../../src/coordinator/watch/lock-queues.js';
 import { collectGarbage } from '../../support/collect-garbage.js';
@@ -21,11 +24,14 @@ function takeTurn(queues: LockQueues): Record<'frame' | 'pool', WeakRef<ArrayBuf
   return { frame: new WeakRef(frame.buffer), pool: new WeakRef(pool) };
 }
 
-test.each(['frame', 'pool'] as const)('a lock queue does not retain a whole %s', async (kind) => {
-  const time = createVirtualTime();
-  const memory = takeTurn(new LockQueues(time, { listeners: new Set() }, false));
-  await collectGarbage();
-  expect(memory[kind].deref()?.byteLength).toBeUndefined();
-  // The queue still exists, and waits for its removal.
-  expect(time.waiting).toBe(1);
-});
+test.each(['frame', 'pool'] as const)(
+  'a lock queue does not keep the whole %s of its first call in memory',
+  async (kind) => {
+    const time = createVirtualTime();
+    const memory = takeTurn(new LockQueues(time, { listeners: new Set() }, false));
+    await collectGarbage();
+    expect(memory[kind].deref()?.byteLength).toBeUndefined();
+    // The queue still exists, and waits for its removal.
+    expect(time.waiting).toBe(1);
+  },
+);

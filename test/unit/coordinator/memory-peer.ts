@@ -18,16 +18,20 @@ import type {
 import { bytes } from './fixture.js';
 import type { VirtualTime } from '../../support/virtual-time.js';
 
-/** What happens to a call: it is carried out and answered, or fails on the way. */
+/** What happens to a call. It is lost either before or after the replica has carried it out. */
 export type Fate = 'works' | 'refuses' | 'is lost before' | 'is lost after';
 
 const REFUSED: ReplicaFailure = { kind: 'refused', code: 'OVERLOADED', message: 'busy' };
-const LATE: ReplicaFailure = { kind: 'failed', code: 'TIMED_OUT', message: 'no answer in time' };
+const TIMED_OUT: ReplicaFailure = {
+  kind: 'failed',
+  code: 'TIMED_OUT',
+  message: 'no answer in time',
+};
 const LOST: ReplicaFailure = { kind: 'failed', code: 'UNAVAILABLE', message: 'channel broken' };
 
 /**
- * A replica in memory that follows the rules of `apply`. It answers after a delay, and fails when
- * told.
+ * A replica in memory, in which the newest record wins. Tests set `delayMs` and `fate` to make it
+ * slow or faulty.
  */
 export class MemoryPeer implements Peer {
   connected = true;
@@ -73,7 +77,7 @@ export class MemoryPeer implements Peer {
     return new Promise((resolve) => {
       const leftMs = deadlineMs - this.time.clock.monotonicMs();
       if (this.delayMs() > leftMs) {
-        this.time.timers.after(leftMs, () => resolve(LATE));
+        this.time.timers.after(leftMs, () => resolve(TIMED_OUT));
         return;
       }
       this.#after((fate) => {
@@ -83,11 +87,11 @@ export class MemoryPeer implements Peer {
   }
 
   ping(): Promise<PingResponse | ReplicaFailure> {
-    throw new Error('pings are of the clock watch');
+    throw new Error('a MemoryPeer does not support pings');
   }
 
   callRpc(): Promise<ReplicaFailure> {
-    throw new Error('nothing is asked here');
+    throw new Error('a MemoryPeer does not support RPCs');
   }
 
   #after(act: (fate: Fate) => void): void {
@@ -140,7 +144,7 @@ export class MemoryPeer implements Peer {
       .map(bytes)
       .filter((key) => compareKeys(key, gte) >= 0 && (lt.length === 0 || compareKeys(key, lt) < 0))
       .sort((a, b) => (reverse ? compareKeys(b, a) : compareKeys(a, b)));
-    for (const [looked, key] of keys.entries()) {
+    for (const [keyIndex, key] of keys.entries()) {
       this.examined++;
       const name = Buffer.from(key).toString('utf8');
       const partition = partitionOf(hashKey(key, this.keyGroups));
@@ -157,7 +161,7 @@ export class MemoryPeer implements Peer {
         }
       }
       scannedTo = key;
-      if (entries.length === limit || looked + 1 === this.scanWork) {
+      if (entries.length === limit || keyIndex + 1 === this.scanWork) {
         return { kind: 'page', entries, corrupt, scannedTo };
       }
     }

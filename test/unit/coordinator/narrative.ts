@@ -20,7 +20,7 @@ import {
 import { ScriptedPeer, type SentCall } from './scripted-peer.js';
 
 /**
- * A coordinator whose replicas answer what the narrative says:
+ * Runs a scenario from golden/ on a coordinator with scripted replicas. A scenario has these steps:
  *
  * ```
  * cluster n1/a n2/a n3/b          every key's preference list; the first is the coordinator
@@ -64,8 +64,8 @@ export class ScriptedRunner implements StepRunner {
       default:
         this.#peer(verb).answer(answerOf(words));
     }
-    this.#tellAnswers();
-    for (const debt of this.world.hinted.splice(0)) this.events.push(`owed ${debt}`);
+    this.#recordAnswers();
+    for (const hint of this.world.hinted.splice(0)) this.events.push(`owed ${hint}`);
   }
 
   get world(): World {
@@ -80,7 +80,7 @@ export class ScriptedRunner implements StepRunner {
     });
     this.#peers.clear();
     for (const { id } of nodes) {
-      this.#peers.set(id, new ScriptedPeer(id, (nodeId, sent) => this.#tellSent(nodeId, sent)));
+      this.#peers.set(id, new ScriptedPeer(id, (nodeId, sent) => this.#recordSent(nodeId, sent)));
     }
     this.#world = createWorld({
       placement: placementOf(nodes, () => nodes.map((_, index) => index)),
@@ -115,7 +115,7 @@ export class ScriptedRunner implements StepRunner {
     return peer;
   }
 
-  #tellSent(nodeId: string, sent: SentCall): void {
+  #recordSent(nodeId: string, sent: SentCall): void {
     const what =
       sent.kind === 'read'
         ? `read ${sent.part}`
@@ -123,7 +123,7 @@ export class ScriptedRunner implements StepRunner {
     this.events.push(`-> ${nodeId} ${what}`);
   }
 
-  #tellAnswers(): void {
+  #recordAnswers(): void {
     const answers = this.#operation?.answers ?? [];
     for (const answer of answers.slice(this.#told)) this.events.push(...answerText(answer));
     this.#told = answers.length;

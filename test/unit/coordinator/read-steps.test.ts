@@ -1,3 +1,8 @@
+// The steps of a plain read. The test answers for each replica, and `cluster.calls()` lists the
+// calls that were sent: `record` and `header` are reads, and `copy` is a repair. A call is overdue
+// after 20 ms if its replica is silent, after 100 ms otherwise, and never before four times the
+// replica's typical response time.
+
 import { describe, expect, test } from 'vitest';
 import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
 import { readKey } from '../../../src/coordinator/reads/read-operation.js';
@@ -21,10 +26,11 @@ import {
 } from './scripted-cluster.js';
 
 const RECORD = recordAt('k', 'v', -100);
+/** A minVersion above the version of RECORD. */
 const minVersion = encodeVersion(versionAt(-50));
 
 describe('a read', () => {
-  test('repairs a replica that is behind, and says so in its receipt', async () => {
+  test('repairs a replica that is behind, and reports the repair in its receipt', async () => {
     const cluster = await ScriptedCluster.start();
     const get = cluster.get({ receipt: true });
     await cluster.answer(found(RECORD), 'n1');
@@ -45,7 +51,7 @@ describe('a read', () => {
     expect(cluster.context.inFlight.count).toBe(0);
   });
 
-  test('measures each call from when it was sent', async () => {
+  test('measures the response time of each call from when that call was sent', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.get();
     await cluster.time.advance(6);
@@ -59,14 +65,14 @@ describe('a read', () => {
     expect([n1.reads, n3.reads, n3.writes].map(({ typicalMs }) => typicalMs)).toEqual([9, 3, 2]);
   });
 
-  test('takes a damaged record for a refusal', async () => {
+  test('treats a damaged record as a refusal', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1, self: 'n9' });
     const get = cluster.get();
     await cluster.answer(found(damaged(RECORD)), 'n1');
     expect(get.answers).toMatchObject([{ code: 'RECORD_CORRUPT', outcome: 'none' }]);
   });
 
-  test('is not begun if too few replicas can be reached', async () => {
+  test('sends nothing if too few replicas can be reached', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.down.add('n2').add('n3');
     const get = cluster.get();
@@ -76,7 +82,7 @@ describe('a read', () => {
     expect([await cluster.calls(), cluster.context.inFlight.count]).toEqual(['', 0]);
   });
 
-  test('that fails says why it did not turn to the replica that is left', async () => {
+  test('that fails reports why it did not call the remaining replica', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.down.add('n3');
     const get = cluster.get();
@@ -85,7 +91,7 @@ describe('a read', () => {
     expect(get.answers[0]?.message).toMatch(/n1 ok, n2 refused \(busy\), n3 unreachable$/);
   });
 
-  test('does not call a replica ok that has refused its repair, and lacks the record', async () => {
+  test('that fails reports a replica as refused if it rejected the repair and lacks the record', async () => {
     const cluster = await ScriptedCluster.start();
     const get = cluster.get();
     await cluster.answer(found(RECORD), 'n1');
@@ -97,7 +103,7 @@ describe('a read', () => {
     expect(get.answers[0]?.message).toMatch(/n1 ok, n2 refused \(busy\), n3 refused \(busy\)$/);
   });
 
-  test('whose last replica refuses at the deadline has timed out', async () => {
+  test('fails with TIMED_OUT if its last replica refuses at the deadline', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const get = cluster.get();
     cluster.reachDeadline(get);
@@ -108,7 +114,7 @@ describe('a read', () => {
     ]);
   });
 
-  test('ends if the coordinator has no room for its record', async () => {
+  test('fails with OVERLOADED if its record exceeds the memory limit', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes: 70_000 });
     const get = cluster.get();
     await cluster.answer(found(recordAt('k', 'x'.repeat(70_000), -100)), 'n1');
@@ -120,38 +126,44 @@ describe('a read', () => {
   });
 
   test.each([
-    ['read', [], ABSENT],
-    ['repair', [ABSENT], APPLIED],
-  ])('that is cancelled ignores the answer to its %s', async (_, before, after) => {
+    ['read', { answersBefore: [], answerAfter: ABSENT }],
+    ['repair', { answersBefore: [ABSENT], answerAfter: APPLIED }],
+  ])('that is canceled ignores the answer to its %s', async (_, { answersBefore, answerAfter }) => {
     const cluster = await ScriptedCluster.start();
     const get = cluster.get();
     await cluster.answer(found(RECORD), 'n1');
-    for (const answer of before) await cluster.answer(answer, 'n2');
+    for (const answer of answersBefore) await cluster.answer(answer, 'n2');
     await cluster.calls();
     cluster.cancel(get);
-    await cluster.answer(after, 'n2');
+    await cluster.answer(answerAfter, 'n2');
     expect(get.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'none' }]);
     expect([await cluster.calls(), cluster.context.inFlight.count]).toEqual(['', 0]);
   });
 
   test.each([
-    [ABSENT, 'no value was found, but minVersion is'],
+    ['no record', { answer: ABSENT, messageStart: 'no value was found, but minVersion is' }],
     [
-      found(RECORD),
-      `the newest version found is ${formatVersion(versionAt(-100))}, below minVersion`,
+      'a record below its minVersion',
+      {
+        answer: found(RECORD),
+        messageStart: `the newest version found is ${formatVersion(versionAt(-100))}, below minVersion`,
+      },
     ],
-  ])('below its minVersion says what it found (%#)', async (answer, said) => {
-    const cluster = await ScriptedCluster.start({ replicas: 1 });
-    const get = cluster.get({ minVersion });
-    await cluster.answer(answer, 'n1');
-    const message = `${said} ${formatVersion(versionAt(-50))}`;
-    expect(get.answers).toMatchObject([{ code: 'STALE', outcome: 'none', message }]);
-    expect(cluster.context.inFlight.count).toBe(0);
-  });
+  ])(
+    'that finds %s fails with STALE, and says what it found',
+    async (_, { answer, messageStart }) => {
+      const cluster = await ScriptedCluster.start({ replicas: 1 });
+      const get = cluster.get({ minVersion });
+      await cluster.answer(answer, 'n1');
+      const message = `${messageStart} ${formatVersion(versionAt(-50))}`;
+      expect(get.answers).toMatchObject([{ code: 'STALE', outcome: 'none', message }]);
+      expect(cluster.context.inFlight.count).toBe(0);
+    },
+  );
 });
 
 describe('a read asks another replica', () => {
-  test('as a hedge if one is silent, but not as a hedge if one fails', async () => {
+  test('as a hedge if a replica is silent, and as an ordinary call if a replica fails', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 5 });
     cluster.get();
     await cluster.answer(ABSENT, 'n1', 'n2');
@@ -160,7 +172,7 @@ describe('a read asks another replica', () => {
     expect([await cluster.calls(), cluster.context.counters.hedges]).toEqual(['record n5', 1]);
   });
 
-  test('if one is stuck on its call while it answers later ones', async () => {
+  test('if a call is overdue although its replica answers later calls', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.get();
     cluster.get();
@@ -169,7 +181,7 @@ describe('a read asks another replica', () => {
     expect(await cluster.nextCalls()).toBe('100 ms: hedged header n3');
   });
 
-  test('for a repair that is stuck, counted from when that was sent', async () => {
+  test('if a repair is overdue, counted from when the repair was sent', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.get();
     await cluster.answer(found(RECORD), 'n1');
@@ -181,22 +193,28 @@ describe('a read asks another replica', () => {
   });
 
   test.each([
-    ['it reads quickly', 1, 1, 100],
-    ['it is far away, and the next has never written', 100, 0, 400],
-    ['the next is faster', 1, 50, 200],
-    ['the next is slower', 1, 300, 800],
-  ])('for a repair on a slow writer, if %s', async (_, readMs, nextWriteMs, hedgeMs) => {
-    const cluster = await ScriptedCluster.start();
-    cluster.get();
-    await cluster.answer(found(RECORD), 'n1');
-    await cluster.answer(ABSENT, 'n2');
-    cluster.peer('n2').reads.typicalMs = readMs;
-    cluster.peer('n2').writes.typicalMs = 200;
-    cluster.peer('n3').writes.typicalMs = nextWriteMs;
-    expect(await cluster.nextCalls()).toBe(`${hedgeMs} ms: copy n3`);
-  });
+    ['as early as for a read', { readMs: 1, nextWriteMs: 1, hedgeMs: 100 }],
+    ['later if that replica also reads slowly', { readMs: 100, nextWriteMs: 0, hedgeMs: 400 }],
+    ['once a faster next replica would be overdue', { readMs: 1, nextWriteMs: 50, hedgeMs: 200 }],
+    [
+      'only by its own write times if the next replica is slower',
+      { readMs: 1, nextWriteMs: 300, hedgeMs: 800 },
+    ],
+  ])(
+    'for a repair on a replica that writes slowly, %s',
+    async (_, { readMs, nextWriteMs, hedgeMs }) => {
+      const cluster = await ScriptedCluster.start();
+      cluster.get();
+      await cluster.answer(found(RECORD), 'n1');
+      await cluster.answer(ABSENT, 'n2');
+      cluster.peer('n2').reads.typicalMs = readMs;
+      cluster.peer('n2').writes.typicalMs = 200;
+      cluster.peer('n3').writes.typicalMs = nextWriteMs;
+      expect(await cluster.nextCalls()).toBe(`${hedgeMs} ms: copy n3`);
+    },
+  );
 
-  test('at once beside one that is suspected', async () => {
+  test('at once if the replica that it has just called is suspected', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 5 });
     for (const node of ['n4', 'n5']) cluster.peer(node).gossipStatus = 'suspect';
     cluster.get();
@@ -205,43 +223,64 @@ describe('a read asks another replica', () => {
   });
 });
 
-describe('a read goes on as a round', () => {
+describe('a read continues as a round', () => {
   const expired = recordAt('k', 'v', -100, { expiresAtMs: START_MS });
   const deleted = recordAt('k', '', -100, { tombstone: true });
-  const covering = recordAt('k', 'v', -100, { intent: bytes('any') });
+  const withIntent = recordAt('k', 'v', -100, { intent: bytes('any') });
 
   test.each([
-    ['an expired value', 'LINEARIZABLE', false, expired, 1],
-    ['an expired value', 'QUORUM', true, expired, 0],
-    ['a value', 'LINEARIZABLE', false, RECORD, 0],
-    ['a value', 'LINEARIZABLE', true, RECORD, 1],
-    ['a tombstone', 'LINEARIZABLE', true, deleted, 0],
-    ['a write over an intent', 'ONE', false, covering, 1],
-  ] as const)('only if it must: %s at %s, lock age: %s', async (_, level, lockAge, record, n) => {
+    [
+      'a LINEARIZABLE read of an expired value does',
+      { level: 'LINEARIZABLE', lockAge: false, record: expired, rounds: 1 },
+    ],
+    [
+      'a QUORUM read of an expired value does not',
+      { level: 'QUORUM', lockAge: true, record: expired, rounds: 0 },
+    ],
+    [
+      'a LINEARIZABLE read of a value does not',
+      { level: 'LINEARIZABLE', lockAge: false, record: RECORD, rounds: 0 },
+    ],
+    [
+      'a LINEARIZABLE read of a lock age does',
+      { level: 'LINEARIZABLE', lockAge: true, record: RECORD, rounds: 1 },
+    ],
+    [
+      'a read of the lock age of a deleted key does not',
+      { level: 'LINEARIZABLE', lockAge: true, record: deleted, rounds: 0 },
+    ],
+    [
+      'a read of a plain write that carries an intent does',
+      { level: 'ONE', lockAge: false, record: withIntent, rounds: 1 },
+    ],
+  ] as const)('only if it must: %s', async (_, { level, lockAge, record, rounds }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const get = cluster.get({ level, lockAge });
     await cluster.answer(found(record), 'n1');
-    expect([cluster.context.counters.rounds, get.answers.length]).toEqual([n, 1 - n]);
-    expect(cluster.context.inFlight.count).toBe(n);
+    expect([cluster.context.counters.rounds, get.answers.length]).toEqual([rounds, 1 - rounds]);
+    expect(cluster.context.inFlight.count).toBe(rounds);
   });
 
   test.each([
-    ['its read', [preempted(5)], 'header'],
-    ['its repair', [ABSENT, preempted(5)], 'copy'],
-  ])('if a promise refuses %s, and no other replica helps', async (_, answers, kind) => {
-    for (const isSilent of [false, true]) {
-      const cluster = await ScriptedCluster.start();
-      cluster.get();
-      await cluster.answer(found(RECORD), 'n1');
-      for (const answer of answers) await cluster.answer(answer, 'n2');
-      expect(await cluster.calls()).toMatch(new RegExp(`${kind} n2 n3$`));
-      if (!isSilent) await cluster.answer(LOST, 'n3');
-      const calls = isSilent ? await cluster.nextCalls() : await cluster.calls();
-      expect(calls).toBe(`${isSilent ? '20 ms: ' : ''}prepare n1 n2`);
-    }
-  });
+    ['its read', { answers: [preempted(5)], kind: 'header' }],
+    ['its repair', { answers: [ABSENT, preempted(5)], kind: 'copy' }],
+  ])(
+    'if a promise blocks %s, and the third replica fails or is silent',
+    async (_, { answers, kind }) => {
+      for (const isSilent of [false, true]) {
+        const cluster = await ScriptedCluster.start();
+        cluster.get();
+        await cluster.answer(found(RECORD), 'n1');
+        for (const answer of answers) await cluster.answer(answer, 'n2');
+        expect(await cluster.calls()).toMatch(new RegExp(`${kind} n2 n3$`));
+        if (!isSilent) await cluster.answer(LOST, 'n3');
+        const calls = isSilent ? await cluster.nextCalls() : await cluster.calls();
+        expect(calls).toBe(`${isSilent ? '20 ms: ' : ''}prepare n1 n2`);
+      }
+    },
+  );
 
-  test('only when the repair of the last replica takes longer than its usual writes', async () => {
+  test("only once the repair on the last replica is overdue by that replica's write times", async () => {
     const cluster = await ScriptedCluster.start();
     cluster.peer('n3').writes.typicalMs = 200;
     cluster.get();
@@ -267,7 +306,7 @@ describe('a read goes on as a round', () => {
 describe('a read below its minVersion, with one silent replica,', () => {
   const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 
-  test('waits for it if a client has asked', async () => {
+  test("waits for that replica if the read is a client's", async () => {
     const cluster = await ScriptedCluster.start();
     const get = cluster.get({ minVersion });
     await cluster.answer(found(RECORD), 'n1', 'n2');
@@ -276,10 +315,16 @@ describe('a read below its minVersion, with one silent replica,', () => {
   });
 
   test.each([
-    ['is STALE if the node itself has asked', ['n1', 'n2'], ['STALE']],
-    ['waits for the replica of that node', ['n2', 'n3'], []],
-    ['waits if too few have answered', ['n1'], []],
-  ])('%s', async (_, answering, codes) => {
+    ['fails with STALE if the read is internal', { answering: ['n1', 'n2'], codes: ['STALE'] }],
+    [
+      'waits for the local replica even if the read is internal',
+      { answering: ['n2', 'n3'], codes: [] },
+    ],
+    [
+      'waits if too few replicas have answered, even if the read is internal',
+      { answering: ['n1'], codes: [] },
+    ],
+  ])('%s', async (_, { answering, codes }) => {
     const cluster = await ScriptedCluster.start();
     const answers: NodeResponse[] = [];
     const read = readKey(cluster.context, QUORUM, Infinity, bytes('k'), minVersion);
@@ -292,7 +337,7 @@ describe('a read below its minVersion, with one silent replica,', () => {
     expect(answers.map(({ code }) => code)).toEqual(codes);
   });
 
-  test('is refused if its level is invalid', async () => {
+  test('fails with INVALID_ARGUMENT if its level needs more replicas than there are', async () => {
     const { context } = await ScriptedCluster.start({ replicas: 1 });
     const read = readKey(context, { ...QUORUM, level: 'TWO' }, Infinity, bytes('k'), minVersion);
     expect(await read).toMatchObject({ code: 'INVALID_ARGUMENT' });
@@ -316,7 +361,7 @@ test.each<[string, (cluster: ScriptedCluster) => Promise<unknown>]>([
       await cluster.answer(PROMISED, 'n1', 'n2');
     },
   ],
-])('a %s counts towards the backlog of a replica until it is answered', async (_, send) => {
+])('a %s counts toward the backlog of a replica until it is answered', async (_, send) => {
   const cluster = await ScriptedCluster.start({ backlogBytes: 'k'.length + RECORD.length });
   for (let times = 0; times < 2; times++) {
     await send(cluster);

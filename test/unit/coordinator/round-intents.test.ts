@@ -1,3 +1,8 @@
+// How Paxos rounds treat intents. The key has one scripted replica, whose record holds the value
+// `old` and an intent. A round that must wait for the intent's transaction appears in
+// `cluster.waits`, where the test decides that transaction. `cluster.round()` starts a read that
+// runs as a round.
+
 import { describe, expect, test } from 'vitest';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -18,9 +23,13 @@ import { APPLIED, preempted, ScriptedCluster, UPTIME_MS } from './scripted-clust
 
 const COMMITTED_AT = versionAt(50, 5);
 const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
+/** A lower bound that every ballot of these tests exceeds. */
 const above = versionAt(-1);
 
-/** The intent of a transaction that writes `new`, and commits with this writer id if it does. */
+/**
+ * Returns the intent of a transaction that writes `new`. `writer` is the writer id of its commit
+ * version.
+ */
 function intentOf(writer: number) {
   return {
     decisionKey: decisionKey(bytes('k'), versionAt(-20), false),
@@ -48,9 +57,16 @@ async function clusterWith(record: Uint8Array): Promise<ScriptedCluster> {
 
 describe('a write that finds an intent', () => {
   test.each([
-    ['commits', { kind: 'applied', version: COMMITTED_AT, keys: [] }, 'new', COMMITTED_AT],
-    ['aborts', ABORTED, 'old', undefined],
-  ] as const)('goes on when its transaction %s', async (_, decision, value, least) => {
+    [
+      'commits',
+      {
+        decision: { kind: 'applied', version: COMMITTED_AT, keys: [] },
+        value: 'new',
+        minBallot: COMMITTED_AT,
+      },
+    ],
+    ['aborts', { decision: ABORTED, value: 'old', minBallot: undefined }],
+  ] as const)('continues when the transaction %s', async (_, { decision, value, minBallot }) => {
     const cluster = await clusterWith(recordWith(INTENT));
     const expected = encodeExpectation({ kind: 'value', value: bytes(value) });
     const put = cluster.put('v', { expect: expected });
@@ -64,11 +80,11 @@ describe('a write that finds an intent', () => {
     ]);
     cluster.waits[0]?.decide(decision);
     await cluster.serve();
-    expect(cluster.lastPrepare?.above).toEqual(least ? encodeVersion(least) : NO_BYTES);
+    expect(cluster.lastPrepare?.above).toEqual(minBallot ? encodeVersion(minBallot) : NO_BYTES);
     expect(put.answers).toMatchObject([SUCCESS]);
   });
 
-  test('lets others have the key meanwhile, and then waits for them', async () => {
+  test('lets other requests use the key while it waits, and afterwards queues behind them', async () => {
     const cluster = await clusterWith(recordWith(INTENT));
     const put = cluster.put('v');
     await cluster.serve();
@@ -80,15 +96,16 @@ describe('a write that finds an intent', () => {
     expect(cluster.waits).toHaveLength(1);
   });
 
-  test('behind a read leaves that round, and waits when its own turn comes', async () => {
+  test('is left out of the round of an earlier read, and then waits for the transaction', async () => {
     const cluster = await clusterWith(recordWith(INTENT));
     const [get, put] = [cluster.round(), cluster.put('v')];
     await cluster.serve();
     expect([get.answers.length, put.answers.length, cluster.waits.length]).toEqual([1, 0, 1]);
   });
 
-  test('and applies it without a change keeps the next write of its round above it', async () => {
+  test('and applies it, but fails its own condition, leaves the next write of its round a version above the commit', async () => {
     const cluster = await clusterWith(recordWith(INTENT, -INTENT_WAIT_MS));
+    // This write waits for the transaction while it holds the key, because the intent is old.
     const failing = cluster.put('v', { expect: encodeExpectation({ kind: 'absent' }) });
     await cluster.serve();
     cluster.round();
@@ -118,10 +135,19 @@ describe('a write that finds an intent', () => {
   };
 
   test.each([
-    ['a put, before', undefined, INTENT_WAIT_MS - 1, 1],
-    ['a put, after', undefined, INTENT_WAIT_MS, 0],
-    ['a transaction, after', place, INTENT_WAIT_MS, 1],
-  ])('keeps the key only if it could starve: %s that time', async (_, step, waitMs, reads) => {
+    [
+      'lets reads pass if it has waited less than INTENT_WAIT_MS',
+      { step: undefined, waitMs: INTENT_WAIT_MS - 1, answeredReads: 1 },
+    ],
+    [
+      'blocks reads once it has waited INTENT_WAIT_MS, so that it cannot starve',
+      { step: undefined, waitMs: INTENT_WAIT_MS, answeredReads: 0 },
+    ],
+    [
+      'never blocks reads if it is a step of a transaction',
+      { step: place, waitMs: INTENT_WAIT_MS, answeredReads: 1 },
+    ],
+  ])('and then a second intent %s', async (_, { step, waitMs, answeredReads }) => {
     const cluster = await clusterWith(recordWith(INTENT));
     const write = step ? cluster.round(step) : cluster.put('v');
     await cluster.serve();
@@ -133,7 +159,7 @@ describe('a write that finds an intent', () => {
     expect(cluster.waits[1]?.waiter).toMatchObject({ blockedAtMs: UPTIME_MS, ownIntent });
     const get = cluster.round();
     await cluster.serve();
-    expect(get.answers).toHaveLength(reads);
+    expect(get.answers).toHaveLength(answeredReads);
     cluster.waits[1]?.decide(ABORTED);
     await cluster.serve();
     expect([...write.answers, ...get.answers].map(({ code }) => code ?? 'ok')).toEqual([
@@ -142,7 +168,7 @@ describe('a write that finds an intent', () => {
     ]);
   });
 
-  test('fails if the decision cannot be learnt', async () => {
+  test("fails if the transaction's decision cannot be read", async () => {
     const cluster = await clusterWith(recordWith(INTENT));
     const put = cluster.put('v');
     await cluster.serve();
@@ -153,29 +179,41 @@ describe('a write that finds an intent', () => {
     ]);
   });
 
-  test.each(['decide', 'fail'])('and is cancelled ignores a later %s', async (end) => {
-    const cluster = await clusterWith(recordWith(INTENT));
-    const put = cluster.put('v');
-    await cluster.serve();
-    cluster.cancel(put);
-    if (end === 'decide') cluster.waits[0]?.decide(ABORTED);
-    else cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
-    await cluster.time.runReady();
-    const get = cluster.round();
-    await cluster.serve();
-    expect([put.answers, get.answers]).toMatchObject([
-      [{ code: 'CANCELLED' }],
-      [{ code: undefined }],
-    ]);
-  });
+  test.each(['decide', 'fail'])(
+    'and is canceled ignores the later end of its wait (%s)',
+    async (end) => {
+      const cluster = await clusterWith(recordWith(INTENT));
+      const put = cluster.put('v');
+      await cluster.serve();
+      cluster.cancel(put);
+      if (end === 'decide') cluster.waits[0]?.decide(ABORTED);
+      else cluster.waits[0]?.fail(new KvError('NO_QUORUM', 'no decision'));
+      await cluster.time.runReady();
+      const get = cluster.round();
+      await cluster.serve();
+      expect([put.answers, get.answers]).toMatchObject([
+        [{ code: 'CANCELLED' }],
+        [{ code: undefined }],
+      ]);
+    },
+  );
 });
 
 test.each([
-  [1 - INTENT_WAIT_MS, ''],
-  [-INTENT_WAIT_MS, 'prepare n1'],
-  [INTENT_WAIT_MS, 'prepare n1'],
-])('only a recent intent of the last round spares a write its prepare (%i)', async (ms, calls) => {
-  const cluster = await clusterWith(recordWith(INTENT, ms));
+  [
+    'a recent intent in the cached record waits without a prepare',
+    { placedAtMs: 1 - INTENT_WAIT_MS, calls: '' },
+  ],
+  [
+    'an old intent in the cached record sends a prepare first',
+    { placedAtMs: -INTENT_WAIT_MS, calls: 'prepare n1' },
+  ],
+  [
+    'an intent from the future in the cached record sends a prepare first',
+    { placedAtMs: INTENT_WAIT_MS, calls: 'prepare n1' },
+  ],
+])('a write that finds %s', async (_, { placedAtMs, calls }) => {
+  const cluster = await clusterWith(recordWith(INTENT, placedAtMs));
   for (const reads of [1, 2]) {
     cluster.round();
     await cluster.serve();
@@ -215,7 +253,7 @@ describe('a step of a transaction', () => {
     expect(decodeIntent(get.answers[0]?.record)?.attempt).toBe(OTHER_INTENT.attempt);
   });
 
-  test('proposes its first ballot without a prepare, but no later one', async () => {
+  test('skips the prepare for its first ballot, but not for a retry', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const firstBallot = versionAt(-5);
     cluster.round({ step, ballotMustExceed: firstBallot, firstBallot, base: recordWith(INTENT) });
@@ -226,7 +264,7 @@ describe('a step of a transaction', () => {
     expect(await cluster.nextCalls()).toBe('2 ms: prepare n1');
   });
 
-  test('that decides is not kept for a next round, which its key rarely has', async () => {
+  test('that writes a decision does not cache the record, because its key rarely has another round', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.round({ step: { kind: 'decide', proposed: ABORTED }, ballotMustExceed: above });
     await cluster.serve();

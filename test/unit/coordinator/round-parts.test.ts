@@ -1,3 +1,6 @@
+// The small parts of a Paxos round, each tested alone: choosing ballots and backoffs, skipping the
+// prepare, versions within a batch, key latches, and building responses.
+
 import { describe, expect, test } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import {
@@ -38,22 +41,34 @@ describe('a ballot', () => {
   const random = { writerHi: 3, writerLo: 4 };
 
   test.each([
-    ['the stamp', 500, -1, versionAt(500)],
-    ['of the present if the stamp is too far ahead', 501, -1, { ...versionAt(0), ...random }],
-    ['just above what the stamp does not exceed', 9, 9, { ...versionAt(9), logical: 1, ...random }],
-  ])('is %s', (_, stampMs, aboveMs, ballot) => {
+    [
+      'the stamp, if that is at most maxDriftMs ahead',
+      { stampMs: 500, aboveMs: -1, ballot: versionAt(500) },
+    ],
+    [
+      'the current time, if the stamp is too far ahead',
+      { stampMs: 501, aboveMs: -1, ballot: { ...versionAt(0), ...random } },
+    ],
+    [
+      'just above its lower bound, if the stamp does not exceed that bound',
+      { stampMs: 9, aboveMs: 9, ballot: { ...versionAt(9), logical: 1, ...random } },
+    ],
+  ])('is %s', (_, { stampMs, aboveMs, ballot }) => {
     expect(chooseBallot(versionAt(stampMs), versionAt(aboveMs), context)).toEqual(ballot);
   });
 
   test.each([
-    [false, 0, 4, 250],
-    [false, 10, 20, 250],
-    [false, 100, 200, 400],
-    [true, 10, 20, 80],
-    [true, 50, 100, 250],
-  ])('among transactions: %s, %i ms away, pauses %i to %i ms', (among, tripMs, baseMs, maxMs) => {
-    expect(chooseBackoff(among, tripMs)).toEqual({ baseMs, maxMs });
-  });
+    { hasTransactions: false, roundTripMs: 0, baseMs: 4, maxMs: 250 },
+    { hasTransactions: false, roundTripMs: 10, baseMs: 20, maxMs: 250 },
+    { hasTransactions: false, roundTripMs: 100, baseMs: 200, maxMs: 400 },
+    { hasTransactions: true, roundTripMs: 10, baseMs: 20, maxMs: 80 },
+    { hasTransactions: true, roundTripMs: 50, baseMs: 100, maxMs: 250 },
+  ])(
+    'that is preempted backs off for $baseMs to $maxMs ms (round trip: $roundTripMs ms, competing with transactions: $hasTransactions)',
+    ({ hasTransactions, roundTripMs, baseMs, maxMs }) => {
+      expect(chooseBackoff(hasTransactions, roundTripMs)).toEqual({ baseMs, maxMs });
+    },
+  );
 });
 
 describe('the prepare', () => {
@@ -61,23 +76,42 @@ describe('the prepare', () => {
   const chosen = { record: leased, incarnationsVersion: 2, placementVersion: 3 };
 
   test.each([
-    ['is skipped within the lease', {}, versionAt(LEASE_MS - 1), true],
-    ['is needed after the lease', {}, versionAt(LEASE_MS), false],
-    ['is needed for the same ballot', {}, versionAt(1), false],
-    ['is needed by another writer', {}, versionAt(2, 9), false],
-    ['is needed by a similar writer', {}, { ...versionAt(2), writerHi: 9 }, false],
-    ['is needed without a lease', { record: RECORD }, versionAt(2), false],
-    ['is needed after a loss of data', { incarnationsVersion: 1 }, versionAt(2), false],
-    ['is needed after a member change', { placementVersion: 2 }, versionAt(2), false],
-  ])('%s', (_, change, ballot, isSkipped) => {
+    [
+      'is skipped within the ballot lease',
+      { change: {}, ballot: versionAt(LEASE_MS - 1), isSkipped: true },
+    ],
+    ['is needed after the lease', { change: {}, ballot: versionAt(LEASE_MS), isSkipped: false }],
+    [
+      'is needed if the ballot is not higher',
+      { change: {}, ballot: versionAt(1), isSkipped: false },
+    ],
+    ['is needed by another writer', { change: {}, ballot: versionAt(2, 9), isSkipped: false }],
+    [
+      'is needed by a writer whose id differs only in its upper half',
+      { change: {}, ballot: { ...versionAt(2), writerHi: 9 }, isSkipped: false },
+    ],
+    [
+      'is needed without a lease',
+      { change: { record: RECORD }, ballot: versionAt(2), isSkipped: false },
+    ],
+    [
+      'is needed after a replica has lost data',
+      { change: { incarnationsVersion: 1 }, ballot: versionAt(2), isSkipped: false },
+    ],
+    [
+      'is needed after a membership change',
+      { change: { placementVersion: 2 }, ballot: versionAt(2), isSkipped: false },
+    ],
+  ])('%s', (_, { change, ballot, isSkipped }) => {
     const route = { placementVersion: 3 };
     expect(canSkipPrepare({ ...chosen, ...change }, ballot, 2, route)).toBe(isSkipped);
   });
 });
 
-test('a chosen record is taken once, and one that is replaced takes no room', () => {
+test('the cache of chosen records hands out a record once, and frees the memory of a replaced record', () => {
   const chosen = new ChosenRecords(SMALL_MEMORY.chosenBytes);
   chosen.put('first', RECORD, 2, 3);
+  // Seventeen different records of this size would exceed the cache's 16 MiB.
   const large = new Uint8Array(1024 * 1024);
   for (let i = 0; i < 17; i++) chosen.put('large', large, 1, 1);
   expect(chosen.peek('first')).toEqual(RECORD);
@@ -101,14 +135,14 @@ describe('the writes of one round', () => {
     expect(given).toEqual([stampAt(5), stampAt(6), undefined]);
   });
 
-  test('get the ballot once one of them has it', () => {
+  test('get no stamp once one of them has used the ballot as its version', () => {
     const versions = new BatchVersions([stampAt(5), stampAt(6)], stampAt(7));
     expect(versions.peekNext(stampAt(5))).toBeUndefined();
     versions.markUsed(undefined);
     expect(versions.peekNext(stampAt(0))).toBeUndefined();
   });
 
-  test('end when a value at the ballot has been told', () => {
+  test("may no longer change the value once a response has exposed it at the ballot's version", () => {
     const versions = new BatchVersions([stampAt(5)], stampAt(7));
     const mayChange = [];
     for (const version of [stampAt(5), undefined]) {
@@ -122,7 +156,10 @@ describe('the writes of one round', () => {
   });
 });
 
-/** All keys have the same hash. A waiter's key is the first letter of its name. */
+/**
+ * Queues a waiter for each name. A waiter's key is the first letter of its name, and all keys have
+ * the same hash.
+ */
 function latchesFor(...names: string[]) {
   const latches = new KeyLatches<LatchWaiter>(createVirtualTime().clock);
   const acquired: string[] = [];
@@ -139,7 +176,7 @@ function latchesFor(...names: string[]) {
 }
 
 describe('the latch of a key', () => {
-  test('goes to its waiters in turn, but not to one that has left', () => {
+  test('passes to its waiters in order, and skips a waiter that has left', () => {
     const { latches, acquired, waiters } = latchesFor('a1', 'b1', 'a2', 'a3', 'a4');
     expect(latches.listWaiters(waiters[0], 2)).toEqual(waiters.slice(2, 4));
     for (const index of [2, 2, 0]) latches.release(waiters[index]!);
@@ -147,7 +184,7 @@ describe('the latch of a key', () => {
     expect(waiters.map((one) => latches.isHeldBy(one))).toEqual([false, true, false, true, false]);
   });
 
-  test('is free after its last holder', () => {
+  test('is free after its last holder has released it', () => {
     const { latches, acquired, waiters } = latchesFor('a1');
     latches.release(waiters[0]);
     latches.release(waiters[0]);
@@ -164,21 +201,78 @@ describe('the answer of a round', () => {
   const deleted = recordAt('k', '', 0, { tombstone: true });
 
   test.each([
-    ['read', RECORD, 0, other, { record: RECORD }],
-    ['read', deleted, 0, undefined, {}],
-    ['write', RECORD, applied, other, { result: applied, version }],
-    ['write', RECORD, lost, other, { result: lost, version, record: RECORD }],
-    ['write', deleted, lost, undefined, { result: lost }],
-    ['outcome', RECORD, never, undefined, { result: never }],
-    ['outcome', RECORD, 0, undefined, { code: 'REFUSED', message: FORGOTTEN_MESSAGE }],
-    ['plain', RECORD, applied, id, {}],
-    ['plain', RECORD, applied, other, { version }],
-  ] as const)('to a %s has only what its caller needs (%#)', (kind, record, code, at, fields) => {
-    const answer = buildChosenResponse(kind, record, { code, version: at }, id);
+    [
+      'a read has the record',
+      { kind: 'read', record: RECORD, code: 0, changedAt: other, fields: { record: RECORD } },
+    ],
+    [
+      'a read of a deleted key has no record',
+      { kind: 'read', record: deleted, code: 0, changedAt: undefined, fields: {} },
+    ],
+    [
+      'an applied write has its result and version',
+      {
+        kind: 'write',
+        record: RECORD,
+        code: applied,
+        changedAt: other,
+        fields: { result: applied, version },
+      },
+    ],
+    [
+      'a failed condition also has the current record',
+      {
+        kind: 'write',
+        record: RECORD,
+        code: lost,
+        changedAt: other,
+        fields: { result: lost, version, record: RECORD },
+      },
+    ],
+    [
+      'a failed condition on a deleted key has only its result',
+      {
+        kind: 'write',
+        record: deleted,
+        code: lost,
+        changedAt: undefined,
+        fields: { result: lost },
+      },
+    ],
+    [
+      'an outcome query has the result',
+      {
+        kind: 'outcome',
+        record: RECORD,
+        code: never,
+        changedAt: undefined,
+        fields: { result: never },
+      },
+    ],
+    [
+      'an outcome query is a refusal if the result was forgotten',
+      {
+        kind: 'outcome',
+        record: RECORD,
+        code: 0,
+        changedAt: undefined,
+        fields: { code: 'REFUSED', message: FORGOTTEN_MESSAGE },
+      },
+    ],
+    [
+      'a plain write omits the version if the write kept its own',
+      { kind: 'plain', record: RECORD, code: applied, changedAt: id, fields: {} },
+    ],
+    [
+      'a plain write has the version if the round assigned another',
+      { kind: 'plain', record: RECORD, code: applied, changedAt: other, fields: { version } },
+    ],
+  ] as const)('to %s', (_, { kind, record, code, changedAt, fields }) => {
+    const answer = buildChosenResponse(kind, record, { code, version: changedAt }, id);
     expect(answer).toEqual({ ...SUCCESS_RESPONSE, ...fields });
   });
 
-  test('to a plain write that has lost names the last change, not the ballot', () => {
+  test('to a shadowed plain write reports the version of the last change, not the ballot', () => {
     const { shadowingHeader } = buildChosenResponse(
       'plain',
       RECORD,
@@ -191,31 +285,37 @@ describe('the answer of a round', () => {
     ]);
   });
 
-  test('to a plain write whose outcome was asked for first is a refusal', () => {
+  test('to a plain write is a refusal if an earlier query has ruled the write out', () => {
     const answer = buildChosenResponse('plain', RECORD, { code: never, version: other }, id);
     expect(answer).toMatchObject({ code: 'REFUSED', outcome: 'none' });
   });
 });
 
 describe('the answers of replicas', () => {
-  test('leave open whether a record is stored only if it was sent and not refused', () => {
+  test('allow that a write is stored only if its call is pending, was applied or has failed', () => {
     const open: SlotResponse[] = ['pending', { kind: 'applied' }, LOST];
     const keeps = { kind: 'kept', header: headerOf(RECORD) } as const;
     const closed: SlotResponse[] = ['not-asked', keeps, BUSY, UNSENT, EARLIER_INCARNATION];
     expect([...open, ...closed].filter(mayHaveStored)).toEqual(open);
   });
 
-  test.each<[SlotResponse[], string]>([
-    [[BUSY, 'not-asked', BUSY], 'OVERLOADED'],
-    [[BUSY, CORRUPT_RESPONSE], 'NO_QUORUM'],
-    [[BUSY, 'pending'], 'NO_QUORUM'],
-    [[LOST], 'NO_QUORUM'],
-    [['not-asked'], 'NO_QUORUM'],
-  ])('give their code to a failure only if all refused alike (%#)', (answers, code) => {
+  test.each<[string, { answers: SlotResponse[]; code: string }]>([
+    [
+      'the code of their refusals if all that were asked refused alike',
+      { answers: [BUSY, 'not-asked', BUSY], code: 'OVERLOADED' },
+    ],
+    [
+      'NO_QUORUM if they refused for different reasons',
+      { answers: [BUSY, CORRUPT_RESPONSE], code: 'NO_QUORUM' },
+    ],
+    ['NO_QUORUM if a call is pending', { answers: [BUSY, 'pending'], code: 'NO_QUORUM' }],
+    ['NO_QUORUM if a call has failed', { answers: [LOST], code: 'NO_QUORUM' }],
+    ['NO_QUORUM if no replica was asked', { answers: ['not-asked'], code: 'NO_QUORUM' }],
+  ])('yield %s', (_, { answers, code }) => {
     expect(chooseUnmetLevelCode(answers)).toBe(code);
   });
 
-  test('are described only if they count for the level', () => {
+  test('appear in an error message only if they count toward the level', () => {
     const replicas = ['n1', 'n2'].map((node) => ({ node, result: 'pending' as const }));
     const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas };
     expect(describeUnmetLevel({ level: 'LOCAL_ONE', zone: 'b' }, receipt, [], 0b10)).toBe(

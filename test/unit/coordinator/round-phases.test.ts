@@ -1,3 +1,7 @@
+// The two phases of a Paxos round. The test answers for each replica, `cluster.calls()` lists the
+// calls that were sent, and `cluster.serve()` lets all calls succeed. `cluster.round()` starts a
+// read that runs as a round.
+
 import { describe, expect, test } from 'vitest';
 import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
 import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
@@ -63,37 +67,49 @@ describe('a round', () => {
   });
 
   test.each([
-    ['is chosen', APPLIED, ['n3 at n1']],
-    ['is not chosen', LOST, []],
-  ])('leaves hints only if its record is chosen: it %s', async (_, second, hints) => {
+    ['leaves a hint if its record is chosen', { secondAnswer: APPLIED, hints: ['n3 at n1'] }],
+    ['leaves no hint if its record is not chosen', { secondAnswer: LOST, hints: [] }],
+  ])('%s', async (_, { secondAnswer, hints }) => {
     const cluster = await ScriptedCluster.start();
     cluster.put('v');
     await cluster.answer(PROMISED, 'n1', 'n2');
     await cluster.answer(APPLIED, 'n1');
-    await cluster.answer(second, 'n2');
+    await cluster.answer(secondAnswer, 'n2');
     expect(cluster.hints).toEqual([]);
     await cluster.answer(LOST, 'n3');
     expect(cluster.hints).toEqual(hints);
   });
 
-  test.each<[string, Answer]>([
-    ['refused (busy)', BUSY],
-    ['refused (promised)', { ...preempted(5), promised: Uint8Array.of(1) }],
-    ['failed (broken)', LOST],
-    ['timed out', { ...LOST, code: 'TIMED_OUT' }],
-    ['unreachable', UNSENT],
-    [CORRUPT, { kind: 'promised', record: damaged(OLD) }],
-    [CORRUPT, { kind: 'promised', header: headerOf(OLD) }],
-  ])('asks another replica for one that is %s, and fails if none is left', async (said, answer) => {
-    const cluster = await ScriptedCluster.start();
-    const put = cluster.put('v');
-    await cluster.answer({ kind: 'promised', record: OLD }, 'n1');
-    await cluster.answer(answer, 'n2', 'n3');
-    expect(await cluster.calls()).toBe('prepare n1 n2 n3');
-    const message = `LINEARIZABLE needs 2 of 3 replicas, 1 answered: n1 ok, n2 ${said}, n3 ${said}`;
-    expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none', message }]);
-    expect(put.answers[0]?.receipt?.replicas[0]?.version).toEqual(versionOf(OLD));
-  });
+  test.each<[string, { reported: string; answer: Answer }]>([
+    ['a refusal', { reported: 'refused (busy)', answer: BUSY }],
+    [
+      'a refusal with a malformed ballot',
+      { reported: 'refused (promised)', answer: { ...preempted(5), promised: Uint8Array.of(1) } },
+    ],
+    ['a failed call', { reported: 'failed (broken)', answer: LOST }],
+    ['a timeout', { reported: 'timed out', answer: { ...LOST, code: 'TIMED_OUT' } }],
+    ['a call that was not sent', { reported: 'unreachable', answer: UNSENT }],
+    [
+      'a promise with a damaged record',
+      { reported: CORRUPT, answer: { kind: 'promised', record: damaged(OLD) } },
+    ],
+    [
+      'a promise with only an unknown header',
+      { reported: CORRUPT, answer: { kind: 'promised', header: headerOf(OLD) } },
+    ],
+  ])(
+    'asks another replica after %s, and fails if none is left',
+    async (_, { reported, answer }) => {
+      const cluster = await ScriptedCluster.start();
+      const put = cluster.put('v');
+      await cluster.answer({ kind: 'promised', record: OLD }, 'n1');
+      await cluster.answer(answer, 'n2', 'n3');
+      expect(await cluster.calls()).toBe('prepare n1 n2 n3');
+      const message = `LINEARIZABLE needs 2 of 3 replicas, 1 answered: n1 ok, n2 ${reported}, n3 ${reported}`;
+      expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none', message }]);
+      expect(put.answers[0]?.receipt?.replicas[0]?.version).toEqual(versionOf(OLD));
+    },
+  );
 
   test('leaves out a replica that is down', async () => {
     const cluster = await ScriptedCluster.start();
@@ -125,11 +141,23 @@ describe('a round', () => {
   });
 
   test.each([
-    ['put', BUSY, 'OVERLOADED', 'none'],
-    ['put', UNSENT, 'NO_QUORUM', 'none'],
-    ['put', LOST, 'NO_QUORUM', 'unknown'],
-    ['read', LOST, 'NO_QUORUM', 'none'],
-  ])('of a %s whose accept gets %j fails with %s, %s', async (kind, answer, code, outcome) => {
+    [
+      'put has no effect if its accept is refused',
+      { kind: 'put', answer: BUSY, code: 'OVERLOADED', outcome: 'none' },
+    ],
+    [
+      'put has no effect if its accept is not sent',
+      { kind: 'put', answer: UNSENT, code: 'NO_QUORUM', outcome: 'none' },
+    ],
+    [
+      'put has an unknown outcome if its accept is lost',
+      { kind: 'put', answer: LOST, code: 'NO_QUORUM', outcome: 'unknown' },
+    ],
+    [
+      'read has no effect even if its accept is lost',
+      { kind: 'read', answer: LOST, code: 'NO_QUORUM', outcome: 'none' },
+    ],
+  ])('of a %s', async (_, { kind, answer, code, outcome }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const request = kind === 'put' ? cluster.put('v') : cluster.round();
     await cluster.answer(PROMISED, 'n1');
@@ -137,7 +165,7 @@ describe('a round', () => {
     expect(request.answers).toMatchObject([{ code, outcome }]);
   });
 
-  test('answers once, whatever comes after the answer', async () => {
+  test('responds only once if further replicas answer after it has failed', async () => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1', 'n2');
@@ -145,7 +173,7 @@ describe('a round', () => {
     expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'unknown' }]);
   });
 
-  test('counts a replica that has the proposal already', async () => {
+  test('counts a replica that already has the proposed record', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1');
@@ -153,7 +181,7 @@ describe('a round', () => {
     expect(put.answers).toMatchObject([SUCCESS]);
   });
 
-  test('builds on its last record if replicas answer only with the header', async () => {
+  test('uses its cached record if the replicas promise with only the matching header', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.put('v');
     await cluster.serve();
@@ -166,24 +194,30 @@ describe('a round', () => {
   });
 
   test.each([
-    [[3, 9], 9],
-    [[9, undefined], 9],
-    [[undefined, undefined], undefined],
-  ])('whose replicas report the lock ages %j reads the age %s', async (ages, highest) => {
-    const cluster = await ScriptedCluster.start();
-    const get = cluster.round();
-    await cluster.answer({ kind: 'promised', record: OLD }, 'n1', 'n2');
-    for (const [i, lockAgeMs] of ages.entries())
-      await cluster.answer(lockAgeMs ? { kind: 'applied', lockAgeMs } : APPLIED, `n${i + 1}`);
-    expect(get.answers.map(({ lockAgeMs }) => lockAgeMs)).toEqual([highest]);
-  });
+    { ages: [3, 9], highest: 9 },
+    { ages: [9, undefined], highest: 9 },
+    { ages: [undefined, undefined], highest: undefined },
+  ])(
+    'returns the highest of the lock ages $ages that its replicas report',
+    async ({ ages, highest }) => {
+      const cluster = await ScriptedCluster.start();
+      const get = cluster.round();
+      await cluster.answer({ kind: 'promised', record: OLD }, 'n1', 'n2');
+      for (const [i, lockAgeMs] of ages.entries())
+        await cluster.answer(lockAgeMs ? { kind: 'applied', lockAgeMs } : APPLIED, `n${i + 1}`);
+      expect(get.answers.map(({ lockAgeMs }) => lockAgeMs)).toEqual([highest]);
+    },
+  );
 
   test.each([
-    [BALLOT, undefined],
-    [{ ...BALLOT, logical: 1 }, 'STALE'],
-  ])('reads only at or above minVersion (%#)', async (least, code) => {
+    ['succeeds if its ballot reaches minVersion', { minimum: BALLOT, code: undefined }],
+    [
+      'fails with STALE if its ballot is below minVersion',
+      { minimum: { ...BALLOT, logical: 1 }, code: 'STALE' },
+    ],
+  ])('of a read %s', async (_, { minimum, code }) => {
     const cluster = await ScriptedCluster.start();
-    const minVersion = encodeVersion(least);
+    const minVersion = encodeVersion(minimum);
     const get = cluster.round(undefined, { minVersion });
     const put = cluster.put('v', { minVersion: encodeVersion(versionAt(99)) });
     await cluster.serve();
@@ -192,8 +226,8 @@ describe('a round', () => {
 
   test.each([
     ['a plain write', { record: recordAt('k', 'later', -1, { version: versionAt(-1, 10) }) }],
-    ['a tombstone GC horizon', { horizon: encodeVersion(versionAt(-1, 10)) }],
-  ])('refuses a request below %s, and names the floor', async (_, held) => {
+    ['a horizon', { horizon: encodeVersion(versionAt(-1, 10)) }],
+  ])('refuses a request whose id is below %s, and reports that floor', async (_, held) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.put('v');
     await cluster.answer({ kind: 'promised', ...held }, 'n1', 'n2');
@@ -203,7 +237,7 @@ describe('a round', () => {
   });
 });
 
-test('a compare-and-set that loses is told what it found, and is not shadowed', async () => {
+test('a compare-and-set that loses returns the current value, and is not reported as shadowed', async () => {
   const cluster = await ScriptedCluster.start({ replicas: 1 });
   cluster.held = OLD;
   const put = cluster.put('v', { receipt: true, expect: encodeExpectation({ kind: 'absent' }) });
@@ -220,7 +254,7 @@ test('a coordinator that keeps writing skips the prepare, until a replica loses 
   const cluster = await ScriptedCluster.start({ replicas: 1 });
   const prepared = [];
   for (const value of ['a', 'b', 'c', 'd']) {
-    if (value === 'd') cluster.forget('n1');
+    if (value === 'd') cluster.loseData('n1');
     cluster.put(value);
     await cluster.serve();
     if ((await cluster.calls()) !== 'accept n1') prepared.push(value);
@@ -228,27 +262,28 @@ test('a coordinator that keeps writing skips the prepare, until a replica loses 
   expect(prepared).toEqual(['a', 'b', 'd']);
 });
 
-describe('under a floor that a wrong clock has set ahead', () => {
+describe("if a clock that was ahead has left the key's floor in the future,", () => {
   const later = { id: versionAt(-50), result: RESULT_CODES.applied, version: versionAt(-50) };
   const dedupTable = encodeDedupTable(versionAt(5_000), [later]);
   const ahead = recordAt('k', 'ahead', 5_000, { dedupTable });
 
   test.each([
-    ['is let in if it is fresh', true, [], undefined],
-    ['is refused if it is not', false, [], 'REFUSED'],
-    ['is let in again after it was preempted there', true, [ahead], undefined],
+    ['is applied if it is fresh', { fresh: true, earlierRecords: [], code: undefined }],
+    ['is refused if it is not fresh', { fresh: false, earlierRecords: [], code: 'REFUSED' }],
     [
-      'is let in if no replica has stored its proposal from before that floor',
-      true,
-      [OLD],
-      undefined,
+      'is applied if it is fresh and was preempted under that floor',
+      { fresh: true, earlierRecords: [ahead], code: undefined },
     ],
-  ])('a put %s', async (_, fresh, foundBefore, code) => {
+    [
+      'is applied if it is fresh and no replica stored its earlier proposal',
+      { fresh: true, earlierRecords: [OLD], code: undefined },
+    ],
+  ])('a put %s', async (_, { fresh, earlierRecords, code }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const put = cluster.put('v', { fresh });
     await cluster.answer(preempted(5_000), 'n1');
     await cluster.nextCalls();
-    for (const record of foundBefore) {
+    for (const record of earlierRecords) {
       await cluster.answer({ kind: 'promised', record }, 'n1');
       await cluster.answer(preempted(5_001), 'n1');
       await cluster.nextCalls();
@@ -258,7 +293,7 @@ describe('under a floor that a wrong clock has set ahead', () => {
     expect(put.answers).toMatchObject([{ code }]);
   });
 
-  test('a put is refused if a replica has stored its proposal from before that floor', async () => {
+  test('a fresh put is refused if a replica stored its proposal before that floor arose', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 3 });
     const put = cluster.put('v', { fresh: true });
     await cluster.answer({ kind: 'promised', record: OLD }, 'n1', 'n2');
@@ -271,9 +306,9 @@ describe('under a floor that a wrong clock has set ahead', () => {
   });
 
   test.each([
-    ['is applied if no replica can have it', ['n1'], 'v'],
-    ['loses to a later change if one may', ['n1', 'n2'], 'ahead'],
-  ])('a plain write %s', async (_, refusing, value) => {
+    ['is applied if all replicas refused it at first', { refusing: ['n1'], value: 'v' }],
+    ['is shadowed if a replica may have stored it', { refusing: ['n1', 'n2'], value: 'ahead' }],
+  ])('a plain write %s', async (_, { refusing, value }) => {
     const cluster = await ScriptedCluster.start({ replicas: 2 * refusing.length - 1 });
     cluster.held = ahead;
     cluster.write(recordAt('k', 'v', -100), { fresh: true });
@@ -291,7 +326,7 @@ describe('a replica that has lost its data since it answered', () => {
     const cluster = await ScriptedCluster.start();
     cluster.put('v');
     await cluster.answer(PROMISED, 'n2');
-    cluster.forget('n2');
+    cluster.loseData('n2');
     await cluster.answer(PROMISED, 'n1');
     expect(await cluster.calls()).toBe('prepare n1 n2 n3');
   });
@@ -301,16 +336,16 @@ describe('a replica that has lost its data since it answered', () => {
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1', 'n2');
     await cluster.answer(APPLIED, 'n2');
-    cluster.forget('n2');
+    cluster.loseData('n2');
     await cluster.answer(APPLIED, 'n1');
     expect(put.answers).toEqual([]);
     await cluster.answer(BUSY, 'n3');
     expect(put.answers).toMatchObject([{ outcome: 'unknown', receipt: { answered: 1 } }]);
   });
 
-  test('counts in rounds that begin later', async () => {
+  test('counts again in rounds that begin later', async () => {
     const cluster = await ScriptedCluster.start();
-    cluster.forget('n2');
+    cluster.loseData('n2');
     cluster.put('v');
     await cluster.serve();
     expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
@@ -319,21 +354,24 @@ describe('a replica that has lost its data since it answered', () => {
 
 describe('an answer at the deadline', () => {
   test.each([
-    ['promise', [], PROMISED, 'none'],
-    ['refusal', [], BUSY, 'none'],
-    ['accept', [PROMISED], APPLIED, 'unknown'],
-  ])('does not count if it is a %s', async (_, before, late, outcome) => {
+    ['a promise', { answersBefore: [], lateAnswer: PROMISED, outcome: 'none' }],
+    ['a refusal', { answersBefore: [], lateAnswer: BUSY, outcome: 'none' }],
+    [
+      'the response to an accept',
+      { answersBefore: [PROMISED], lateAnswer: APPLIED, outcome: 'unknown' },
+    ],
+  ])('does not count if it is %s', async (_, { answersBefore, lateAnswer, outcome }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const put = cluster.put('v');
-    for (const answer of before) await cluster.answer(answer, 'n1');
+    for (const answer of answersBefore) await cluster.answer(answer, 'n1');
     await cluster.calls();
     cluster.reachDeadline(put);
-    await cluster.answer(late, 'n1');
+    await cluster.answer(lateAnswer, 'n1');
     expect(put.answers).toMatchObject([{ code: 'TIMED_OUT', outcome }]);
     expect([await cluster.calls(), cluster.observed]).toEqual(['', []]);
   });
 
-  test('of one request still counts for the others of its round', async () => {
+  test('of one request still counts for the other requests of its round', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const patient = cluster.put('', { add: 1 });
     const hasty = cluster.put('', { add: 1, timeoutMs: 100 });
@@ -345,12 +383,13 @@ describe('an answer at the deadline', () => {
   });
 });
 
+/** Returns a promise response with a record whose value has `size` bytes. */
 const promiseOf = (size: number): Answer => ({
   kind: 'promised',
   record: recordAt('k', 'x'.repeat(size), -100),
 });
 
-describe('the memory of a coordinator', () => {
+describe('the memory limit of a coordinator', () => {
   const maxBytes = 150_000;
 
   test('counts the key and the record of a request', async () => {
@@ -361,14 +400,14 @@ describe('the memory of a coordinator', () => {
     expect([inFlight.hasCapacity(room), inFlight.hasCapacity(room + 1)]).toEqual([true, false]);
   });
 
-  test('counts a record once, however many promises bring it', async () => {
+  test('counts a record once, however many promises contain it', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes });
     cluster.put('v');
     await cluster.answer(promiseOf(100_000), 'n1', 'n2');
     expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
   });
 
-  test('that has no room for a promised record ends the request', async () => {
+  test('ends a request with OVERLOADED if a promised record does not fit', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes });
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1');
@@ -379,14 +418,14 @@ describe('the memory of a coordinator', () => {
     ]);
   });
 
-  test('does not limit the steps of a transaction', async () => {
+  test('does not apply to the steps of a transaction', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes });
     cluster.round({ step: { kind: 'resolve' }, ballotMustExceed: versionAt(-1) });
     await cluster.answer(promiseOf(maxBytes), 'n1', 'n2');
     expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
   });
 
-  test('does not count a promise that comes after the proposal', async () => {
+  test('does not count a promise that arrives after the proposal', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes });
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1');

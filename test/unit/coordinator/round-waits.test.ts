@@ -1,3 +1,7 @@
+// What a Paxos round waits for: silent replicas, the backoff after a preemption, its stamp, and
+// other requests for the key. The test answers for each replica, and `cluster.nextCalls()` tells
+// when the next calls are sent. A replica is silent after 20 ms, and the first backoff takes 2 ms.
+
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
@@ -29,7 +33,7 @@ function ballotOf({ lastPrepare }: ScriptedCluster): Version {
 }
 
 describe('a silent replica', () => {
-  test('is replaced in the prepare, and its promise still counts if it comes', async () => {
+  test('is hedged in the prepare, and its promise still counts if it arrives', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.put('v');
     await cluster.answer(PROMISED, 'n1');
@@ -40,7 +44,7 @@ describe('a silent replica', () => {
     expect(await cluster.calls()).toBe('accept n1 n2 n3');
   });
 
-  test('is replaced once, and one at a time', async () => {
+  test('is hedged only once, and two silent replicas are hedged one after the other', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 7 });
     cluster.put('v');
     await cluster.answer(PROMISED, 'n1', 'n2');
@@ -64,24 +68,27 @@ describe('a silent replica', () => {
   });
 
   describe.each([
-    ['prepare', [], PROMISED],
-    ['accept', ['n1', 'n2'], APPLIED],
-  ])('that a preempted %s depends on', (_, promising, success) => {
+    ['prepare', { promising: [], success: PROMISED }],
+    ['accept', { promising: ['n1', 'n2'], success: APPLIED }],
+  ])('that a preempted %s depends on', (_, { promising, success }) => {
     test.each([
-      ['alive', 22],
-      ['suspect', 2],
-    ] as const)('and that is believed %s is given up after %i ms', async (believed, ms) => {
-      const cluster = await ScriptedCluster.start();
-      cluster.peer('n3').gossipStatus = believed;
-      cluster.put('v');
-      await cluster.answer(PROMISED, ...promising);
-      await cluster.answer(preempted(5), 'n1');
-      await cluster.answer(success, 'n2');
-      expect(await cluster.nextCalls()).toBe(`${ms} ms: prepare n1 n2`);
-    });
+      { gossipStatus: 'alive', retryAfterMs: 22 },
+      { gossipStatus: 'suspect', retryAfterMs: 2 },
+    ] as const)(
+      'delays the retry by $retryAfterMs ms if its gossip status is $gossipStatus',
+      async ({ gossipStatus, retryAfterMs }) => {
+        const cluster = await ScriptedCluster.start();
+        cluster.peer('n3').gossipStatus = gossipStatus;
+        cluster.put('v');
+        await cluster.answer(PROMISED, ...promising);
+        await cluster.answer(preempted(5), 'n1');
+        await cluster.answer(success, 'n2');
+        expect(await cluster.nextCalls()).toBe(`${retryAfterMs} ms: prepare n1 n2`);
+      },
+    );
   });
 
-  test('that answers after its round was given up changes nothing', async () => {
+  test('that answers after its round was abandoned has no effect', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.peer('n3').gossipStatus = 'suspect';
     cluster.put('v');
@@ -90,7 +97,7 @@ describe('a silent replica', () => {
     expect(await cluster.calls()).toBe('prepare n1 n2 n3');
   });
 
-  test('gets the whole time for an accept, however long the prepare took', async () => {
+  test('is timed anew for the accept, however long the prepare took', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.put('v');
     await cluster.answer(PROMISED, 'n1');
@@ -99,21 +106,26 @@ describe('a silent replica', () => {
     await cluster.answer(PROMISED, 'n2', 'n3');
     await cluster.answer(preempted(50), 'n1');
     await cluster.answer(APPLIED, 'n3');
-    // n2 took 30 ms, so it is silent after 120. A hedged prepare does not lengthen the pause.
+    // n2 took 30 ms to promise, so it is silent after 120 ms. The backoff adds its usual 2 ms,
+    // because a hedged prepare does not lengthen it.
     expect(await cluster.nextCalls()).toBe('122 ms: prepare n1 n3');
   });
 });
 
-test.each(['get', 'round'] as const)('each %s earns a share of a hedge', async (begin) => {
-  const cluster = await ScriptedCluster.start({ replicas: 1 });
-  const { budget } = cluster.context.hedging;
-  while (budget.withdraw(UPTIME_MS));
-  for (let i = 0; i < 6; i++) {
-    cluster[begin]();
-    await (begin === 'get' ? cluster.answer(ABSENT, 'n1') : cluster.serve());
-  }
-  expect([budget.withdraw(UPTIME_MS), budget.withdraw(UPTIME_MS)]).toEqual([true, false]);
-});
+test.each(['get', 'round'] as const)(
+  'each %s adds a fraction of a hedge to the budget',
+  async (begin) => {
+    const cluster = await ScriptedCluster.start({ replicas: 1 });
+    const { budget } = cluster.context.hedging;
+    while (budget.withdraw(UPTIME_MS));
+    // Each request adds a fifth (RETRY_RATIO), so six requests pay for exactly one hedge.
+    for (let i = 0; i < 6; i++) {
+      cluster[begin]();
+      await (begin === 'get' ? cluster.answer(ABSENT, 'n1') : cluster.serve());
+    }
+    expect([budget.withdraw(UPTIME_MS), budget.withdraw(UPTIME_MS)]).toEqual([true, false]);
+  },
+);
 
 test('a round measures how long each replica takes in each phase', async () => {
   const cluster = await ScriptedCluster.start();
@@ -127,11 +139,26 @@ test('a round measures how long each replica takes in each phase', async () => {
 
 describe('a preempted request', () => {
   test.each([
-    ['prepare', [], [preempted(30), preempted(40)]],
-    ['prepare', [], [preempted(40), preempted(30)]],
-    ['accept', ['n1', 'n2'], [preempted(30), preempted(40)]],
-    ['accept', ['n1', 'n2'], [kept(recordAt('k', '', 0, { version: versionAt(40, 8) })), BUSY]],
-  ])('goes above the highest version that its %s met (%#)', async (_, promising, refusals) => {
+    [
+      'its prepare is refused with rising ballots',
+      { promising: [], refusals: [preempted(30), preempted(40)] },
+    ],
+    [
+      'its prepare is refused with falling ballots',
+      { promising: [], refusals: [preempted(40), preempted(30)] },
+    ],
+    [
+      'its accept is refused with rising ballots',
+      { promising: ['n1', 'n2'], refusals: [preempted(30), preempted(40)] },
+    ],
+    [
+      'a replica keeps a newer record instead of its accept',
+      {
+        promising: ['n1', 'n2'],
+        refusals: [kept(recordAt('k', '', 0, { version: versionAt(40, 8) })), BUSY],
+      },
+    ],
+  ])('retries above the highest version if %s', async (_, { promising, refusals }) => {
     const cluster = await ScriptedCluster.start();
     cluster.put('v');
     await cluster.answer(PROMISED, ...promising);
@@ -141,7 +168,7 @@ describe('a preempted request', () => {
     expect(ballotOf(cluster)).toEqual({ ...versionAt(40, OWN_WRITER), logical: 1 });
   });
 
-  test('goes above a version that its own clock may not follow, and never names a lower one', async () => {
+  test('exceeds a version that is too far ahead for its clock, and still does after a lower refusal', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.put('v');
     for (const atMs of [5_000, 10]) {
@@ -153,18 +180,24 @@ describe('a preempted request', () => {
   });
 
   test.each([
-    ['ever longer, up to a bound', undefined, [2, 4, 8, 16, 32, 64, 125, 125]],
-    ['briefly among transactions', { ...RESOLVE, resolved: new Map() }, [2, 4, 8, 8]],
-  ])('pauses %s', async (_, step, pauses) => {
+    [
+      'doubles its pause, up to a limit',
+      { step: undefined, pausesMs: [2, 4, 8, 16, 32, 64, 125, 125] },
+    ],
+    [
+      'keeps its pauses short if it competes with transactions',
+      { step: { ...RESOLVE, resolved: new Map() }, pausesMs: [2, 4, 8, 8] },
+    ],
+  ])('%s', async (_, { step, pausesMs }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.round(step);
-    for (const ms of pauses) {
+    for (const ms of pausesMs) {
       await cluster.answer(preempted(cluster.nowMs - UPTIME_MS + 1), 'n1');
       expect(await cluster.nextCalls()).toBe(`${ms} ms: prepare n1`);
     }
   });
 
-  test('pauses for about a round trip at first', async () => {
+  test('first pauses for about one round trip', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.put('v');
     await cluster.time.advance(12);
@@ -174,11 +207,11 @@ describe('a preempted request', () => {
   });
 
   test.each([
-    [1, 'none'],
-    [3, 'unknown'],
-  ])('with %i replicas that is cancelled in its pause has the outcome %s', async (n, outcome) => {
-    const cluster = await ScriptedCluster.start({ replicas: n });
-    const asked = ['n1', 'n2'].slice(0, n);
+    ['no effect if all replicas refused its accept', { replicas: 1, outcome: 'none' }],
+    ['an unknown outcome if an accept is still pending', { replicas: 3, outcome: 'unknown' }],
+  ])('that is canceled during its pause has %s', async (_, { replicas, outcome }) => {
+    const cluster = await ScriptedCluster.start({ replicas: replicas });
+    const asked = ['n1', 'n2'].slice(0, replicas);
     const put = cluster.put('v');
     await cluster.answer(PROMISED, ...asked);
     await cluster.answer(preempted(5), ...asked);
@@ -196,50 +229,56 @@ describe('a stamp', () => {
   const STAMP = versionAt(0, OWN_WRITER);
   const NO_STAMP = new KvError('STORE_FAILED', 'no stamp');
 
-  /** Stamps wait until the test ends them. */
-  function holdStamps(cluster: ScriptedCluster): (() => void)[][] {
-    const held: (() => void)[][] = [];
+  /** Makes stamps wait. Returns an entry for each requested stamp, with which the test ends it. */
+  function holdStamps(cluster: ScriptedCluster): Record<'succeed' | 'fail', () => void>[] {
+    const held: Record<'succeed' | 'fail', () => void>[] = [];
     cluster.stamp = () =>
       new Promise((resolve, reject) => {
-        held.push([() => resolve(STAMP), () => reject(NO_STAMP)]);
+        held.push({ succeed: () => resolve(STAMP), fail: () => reject(NO_STAMP) });
       });
     return held;
   }
 
-  test('that waits for a hung disk is done without, also by later requests', async () => {
+  test('that waits for a hung disk is replaced by a random ballot, and later requests do not wait', async () => {
     const cluster = await ScriptedCluster.start();
     const held = holdStamps(cluster);
     cluster.put('a');
     expect(await cluster.nextCalls()).toBe('20 ms: prepare n1 n2');
     expect(ballotOf(cluster).writerLo).not.toBe(OWN_WRITER);
     await cluster.serve();
-    // Within one millisecond, its random ballot could be the lower one.
+    // Within the same millisecond, the next random ballot could be lower than the first.
     await cluster.time.advance(1);
     const next = cluster.put('b');
     await cluster.serve();
     expect([next.answers, held.length]).toMatchObject([[SUCCESS], 1]);
   });
 
-  test.each([0, 1])('that comes or fails after that changes nothing (%i)', async (end) => {
-    const cluster = await ScriptedCluster.start();
-    const held = holdStamps(cluster);
-    const put = cluster.put('v');
-    await cluster.nextCalls();
-    held[0]?.[end]?.();
-    await cluster.serve();
-    expect([await cluster.calls(), put.answers]).toMatchObject(['accept n1 n2 n3', [SUCCESS]]);
-  });
+  test.each(['succeed', 'fail'] as const)(
+    'may %s without effect after it was replaced',
+    async (end) => {
+      const cluster = await ScriptedCluster.start();
+      const held = holdStamps(cluster);
+      const put = cluster.put('v');
+      await cluster.nextCalls();
+      held[0]?.[end]?.();
+      await cluster.serve();
+      expect([await cluster.calls(), put.answers]).toMatchObject(['accept n1 n2 n3', [SUCCESS]]);
+    },
+  );
 
-  test.each([0, 1])('that comes or fails after a cancel changes nothing (%i)', async (end) => {
-    const cluster = await ScriptedCluster.start();
-    const held = holdStamps(cluster);
-    const put = cluster.put('v');
-    cluster.cancel(put);
-    held[0]?.[end]?.();
-    expect([await cluster.calls(), put.answers]).toMatchObject(['', [{ code: 'CANCELLED' }]]);
-  });
+  test.each(['succeed', 'fail'] as const)(
+    'may %s without effect after a cancellation',
+    async (end) => {
+      const cluster = await ScriptedCluster.start();
+      const held = holdStamps(cluster);
+      const put = cluster.put('v');
+      cluster.cancel(put);
+      held[0]?.[end]?.();
+      expect([await cluster.calls(), put.answers]).toMatchObject(['', [{ code: 'CANCELLED' }]]);
+    },
+  );
 
-  test('is never done without by a node in quarantine', async () => {
+  test('is never replaced by a random ballot on a quarantined node', async () => {
     const cluster = await ScriptedCluster.start();
     holdStamps(cluster);
     cluster.isQuarantined = true;
@@ -250,9 +289,9 @@ describe('a stamp', () => {
   });
 
   test.each([
-    ['was given', 0, SUCCESS],
-    ['was refused', 1, { code: 'STORE_FAILED', outcome: 'none', message: 'no stamp' }],
-  ])('that %s is no sign of a hung disk', async (_, end, answer) => {
+    ['was given', 'succeed', SUCCESS],
+    ['was refused', 'fail', { code: 'STORE_FAILED', outcome: 'none', message: 'no stamp' }],
+  ] as const)('that %s does not make later requests assume a hung disk', async (_, end, answer) => {
     const cluster = await ScriptedCluster.start();
     const held = holdStamps(cluster);
     const put = cluster.put('a');
@@ -265,8 +304,8 @@ describe('a stamp', () => {
   });
 });
 
-describe('a request that waits for another one of its key', () => {
-  test('says so if its time passes', async () => {
+describe('a request that waits for another request on its key', () => {
+  test('reports that reason if it times out', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.put('a');
     const put = cluster.put('b', { timeoutMs: 10 });
@@ -277,7 +316,7 @@ describe('a request that waits for another one of its key', () => {
     expect(await cluster.calls()).toBe('prepare n1');
   });
 
-  test('shares the next round with those behind it, each write at a version of its own', async () => {
+  test('shares the next round with the requests behind it, and each write gets its own version', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const requests = [
       cluster.put('a'),
@@ -288,20 +327,36 @@ describe('a request that waits for another one of its key', () => {
     ];
     await cluster.serve();
     expect(cluster.context.counters.rounds).toBe(2);
-    const told = requests.map(({ answers: [answer] }) =>
+    const results = requests.map(({ answers: [answer] }) =>
       answer?.version ? readVersion(answer.version, 0).logical : valueOf(answer?.record),
     );
-    expect(told).toEqual([0, 1, 'b', 2, 3]);
+    // A write yields the logical counter of its version, and the read yields its value.
+    expect(results).toEqual([0, 1, 'b', 2, 3]);
   });
 
-  test.each<[string, (cluster: ScriptedCluster) => unknown, number]>([
-    ['an addition', (cluster) => cluster.put('', { add: 1 }), 1],
-    ['a read', (cluster) => cluster.round(), 1],
-    ['a read at another level', (cluster) => cluster.round(undefined, { level: 'ALL' }), 2],
-    ['a step of a transaction', (cluster) => cluster.round(RESOLVE), 2],
-    ['a request above the ballot', (cluster) => cluster.put('', { add: 1 }, versionAt(9)), 2],
-    ['a request at the ballot', (cluster) => cluster.put('', { add: 1 }, versionAt(0, 7)), 2],
-  ])('shares its round only if that is safe: %s', async (_, begin, rounds) => {
+  test.each<[string, { begin: (cluster: ScriptedCluster) => unknown; rounds: number }]>([
+    [
+      'shares the round if it is an addition',
+      { begin: (cluster) => cluster.put('', { add: 1 }), rounds: 1 },
+    ],
+    ['shares the round if it is a read', { begin: (cluster) => cluster.round(), rounds: 1 }],
+    [
+      'needs another round if it is a read at another level',
+      { begin: (cluster) => cluster.round(undefined, { level: 'ALL' }), rounds: 2 },
+    ],
+    [
+      'needs another round if it is a step of a transaction',
+      { begin: (cluster) => cluster.round(RESOLVE), rounds: 2 },
+    ],
+    [
+      'needs another round if its id is above the ballot',
+      { begin: (cluster) => cluster.put('', { add: 1 }, versionAt(9)), rounds: 2 },
+    ],
+    [
+      'needs another round if its id equals the ballot',
+      { begin: (cluster) => cluster.put('', { add: 1 }, versionAt(0, 7)), rounds: 2 },
+    ],
+  ])('%s', async (_, { begin, rounds }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.put('', { add: 1 });
     begin(cluster);
@@ -317,21 +372,24 @@ describe('a request that waits for another one of its key', () => {
     expect(cluster.context.counters.rounds).toBe(2);
   });
 
-  test.each([0, 1])('is added once if request %i of their round is cancelled', async (index) => {
-    const cluster = await ScriptedCluster.start({ replicas: 1 });
-    const adds = [cluster.put('', { add: 1 }), cluster.put('', { add: 10 })];
-    await cluster.answer(PROMISED, 'n1');
-    cluster.cancel(adds[index]!);
-    await cluster.serve();
-    expect(adds[index]?.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
-    expect(adds[1 - index]?.answers).toMatchObject([{ result: RESULT_CODES.added }]);
-    expect([valueOf(cluster.held), cluster.context.counters.rounds]).toEqual(['11', 2 - index]);
-  });
+  test.each([0, 1])(
+    'is applied once if addition %i of their shared round is canceled',
+    async (index) => {
+      const cluster = await ScriptedCluster.start({ replicas: 1 });
+      const adds = [cluster.put('', { add: 1 }), cluster.put('', { add: 10 })];
+      await cluster.answer(PROMISED, 'n1');
+      cluster.cancel(adds[index]!);
+      await cluster.serve();
+      expect(adds[index]?.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
+      expect(adds[1 - index]?.answers).toMatchObject([{ result: RESULT_CODES.added }]);
+      expect([valueOf(cluster.held), cluster.context.counters.rounds]).toEqual(['11', 2 - index]);
+    },
+  );
 
   test.each([
-    ['refused', versionAt(-200), 'prepare n1'],
-    ['answered', versionAt(-2), 'prepare n1, accept n1'],
-  ])('may cancel the first one when it is %s', async (_, id, calls) => {
+    ['refused', { id: versionAt(-200), calls: 'prepare n1' }],
+    ['answered', { id: versionAt(-2), calls: 'prepare n1, accept n1' }],
+  ])('may cancel the first request from its callback when it is %s', async (_, { id, calls }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.held = recordAt('k', '0', -100);
     const first = cluster.put('', { add: 1 });
@@ -340,9 +398,10 @@ describe('a request that waits for another one of its key', () => {
     expect([first.answers, await cluster.calls()]).toMatchObject([[{ code: 'CANCELLED' }], calls]);
   });
 
-  test('is refused once the queue has kept growing and it has waited long', async () => {
+  test('is refused with OVERLOADED if the queue keeps growing and the request has waited long', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const requests = [];
+    // Overload takes four intervals of 250 ms. In each, three requests arrive and one completes.
     for (let slice = 0; slice < 4; slice++) {
       for (let i = 0; i < 3; i++) requests.push(cluster.round(RESOLVE, { timeoutMs: 2_000 }));
       await cluster.time.advance(250);

@@ -22,12 +22,15 @@ import { bytes, createWorld, getOf, NO_BYTES, operationOf, placementOf, putOf } 
 export const NODES = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));
 const CUT: ReplicaFailure = { kind: 'unreachable', code: 'UNAVAILABLE', message: 'cut off' };
 export const KEY = bytes('k');
-/** Many rounds of one key at once take about a second, depending on chance. */
-const PATIENT_MS = 60_000;
+/**
+ * The deadline of requests. It is generous, because many concurrent rounds on one key can take
+ * about a second.
+ */
+const DEADLINE_MS = 60_000;
 
 /**
- * Three replicas, and a coordinator with its own clock on each node. A node that is cut off
- * reaches only itself.
+ * Three real replicas of the key `k`, and a coordinator with its own clock on each node. Methods
+ * take a node as its index, 0 to 2. A node whose id is in `cut` reaches only itself.
  */
 export class Cluster {
   readonly time = createVirtualTime(START_WALL_MS);
@@ -36,18 +39,18 @@ export class Cluster {
   prepares = 0;
   /** Proposed records, counted once for each replica that they were sent to. */
   accepts = 0;
-  /** Prepares that were answered with a whole record. */
-  sent = 0;
+  /** The number of prepares that were answered with a whole record. */
+  promisedRecords = 0;
   reads = 0;
   /** Runs before the next call that sends a record to a replica. */
   beforeApply: (() => void) | undefined;
-  /** Runs before a round hears that its record was stored. */
+  /** Runs before a round receives a replica's response to its accept. */
   beforeApplied: () => void = () => {};
   readonly replicas: LocalReplica[] = [];
   readonly #coordinators: NodeCoordinator[] = [];
   #logical = 0;
 
-  /** `via`: wraps the peer from a node to a replica, which by itself takes no time. */
+  /** `via` wraps the peer through which a node calls a replica, for example to add latency. */
   static async start(via = (_from: string, peer: Peer): Peer => peer): Promise<Cluster> {
     const cluster = new Cluster();
     for (const [i, { id }] of NODES.entries()) {
@@ -64,7 +67,7 @@ export class Cluster {
         placement,
         self: id,
         time: { ...cluster.time, clock: cluster.clocks[i] as VirtualClock },
-        peerOf: (to) => via(id, cluster.#way(id, to)),
+        peerOf: (to) => via(id, cluster.#peerBetween(id, to)),
         stamp: () => own.stamp(),
         observe: (version) => void own.hlc.observe(version),
       });
@@ -73,7 +76,10 @@ export class Cluster {
     return cluster;
   }
 
-  /** A stamp from a client whose clock is right. */
+  /**
+   * Returns a new version, as a client with a correct clock would stamp it. It also serves as a
+   * request id.
+   */
   id(): Version {
     this.#logical += 1;
     const wallMs = this.time.clock.wallMs();
@@ -94,19 +100,23 @@ export class Cluster {
     return operation.answers[0] as NodeResponse;
   }
 
+  /** Runs a LINEARIZABLE put. `expected` is the encoded condition of a compare-and-set. */
   put(node: number, value: string, expected: Uint8Array = NO_BYTES, id = this.id()) {
     return this.run(node, linear(value, expected, id));
   }
 
+  /** Asks for the outcome of the request with this id. */
   outcome(node: number, id: Version): Promise<NodeResponse> {
     const asked = { level: 'LINEARIZABLE', requestId: encodeVersion(id) } as const;
     return this.run(node, operationOf('outcome', KEY, NO_BYTES, asked));
   }
 
+  /** Runs a plain write at QUORUM that is not fresh. */
   plain(node: number, value: string, version = this.id()): Promise<NodeResponse> {
     return this.run(node, putOf('k', recordFor(value, version), { receipt: true }));
   }
 
+  /** Runs a round that settles the key, above the ballot that the node has promised. */
   async settle(node: number): Promise<NodeResponse> {
     let answer: NodeResponse | undefined;
     const deadlineMs = this.time.clock.monotonicMs() + 10_000;
@@ -116,7 +126,7 @@ export class Cluster {
     return answer as unknown as NodeResponse;
   }
 
-  /** What each replica holds. */
+  /** Returns the version that each replica holds. */
   async versions(): Promise<Version[]> {
     const versions: Version[] = [];
     for (const replica of this.replicas) {
@@ -127,15 +137,17 @@ export class Cluster {
     return versions;
   }
 
+  /** Runs a LINEARIZABLE get, and returns the value or the error code. */
   async get(node: number): Promise<string | undefined> {
     const { code, record } = await this.run(
       node,
-      getOf('k', { level: 'LINEARIZABLE', deadlineMs: PATIENT_MS }),
+      getOf('k', { level: 'LINEARIZABLE', deadlineMs: DEADLINE_MS }),
     );
     if (code !== undefined) return code;
     return valueOf(record);
   }
 
+  /** Makes one replica promise a ballot, as if a coordinator had then abandoned the round. */
   promise(node: number, ballot: Version): Promise<PrepareResponse> {
     return new Promise((resolve) => {
       const call = {
@@ -154,7 +166,7 @@ export class Cluster {
     });
   }
 
-  #overheard(call: ApplyCall): ApplyCall {
+  #withAcceptHook(call: ApplyCall): ApplyCall {
     const onApplied = (slot: number, answer: ApplyResponse): void => {
       this.beforeApplied();
       call.onApplied(slot, answer);
@@ -162,15 +174,15 @@ export class Cluster {
     return Object.create(call, { onApplied: { value: onApplied } }) as ApplyCall;
   }
 
-  #counting(call: PrepareCall): PrepareCall {
+  #withRecordCount(call: PrepareCall): PrepareCall {
     const onPrepared = (slot: number, answer: PrepareResponse): void => {
-      if (answer.kind === 'promised' && answer.record !== undefined) this.sent += 1;
+      if (answer.kind === 'promised' && answer.record !== undefined) this.promisedRecords += 1;
       call.onPrepared(slot, answer);
     };
     return Object.create(call, { onPrepared: { value: onPrepared } }) as PrepareCall;
   }
 
-  #way(from: string, to: string): Peer {
+  #peerBetween(from: string, to: string): Peer {
     const peer = this.replicas[NODES.findIndex(({ id }) => id === to)] as LocalReplica;
     const { cut, time } = this;
     const isCut = (): boolean => from !== to && (cut.has(from) || cut.has(to));
@@ -184,7 +196,7 @@ export class Cluster {
         this.beforeApply = undefined;
         if (call.source === 'accept') this.accepts += 1;
         if (isCut()) time.timers.turn(() => call.onApplied(slot, CUT));
-        else peer.apply(call.source === 'accept' ? this.#overheard(call) : call, slot);
+        else peer.apply(call.source === 'accept' ? this.#withAcceptHook(call) : call, slot);
       },
       read: (call, slot, part) => {
         this.reads += 1;
@@ -194,7 +206,7 @@ export class Cluster {
       prepare: (call, slot) => {
         this.prepares += 1;
         if (isCut()) time.timers.turn(() => call.onPrepared(slot, CUT));
-        else peer.prepare(this.#counting(call), slot);
+        else peer.prepare(this.#withRecordCount(call), slot);
       },
       scan: () => Promise.resolve(CUT),
       ping: () => Promise.resolve(CUT),
@@ -208,7 +220,7 @@ export function recordFor(value: string, version: Version): Uint8Array {
 }
 
 export function linear(value: string, expected: Uint8Array, id: Version) {
-  const choices = { level: 'LINEARIZABLE', expect: expected, deadlineMs: PATIENT_MS } as const;
+  const choices = { level: 'LINEARIZABLE', expect: expected, deadlineMs: DEADLINE_MS } as const;
   return operationOf('put', KEY, recordFor(value, id), choices);
 }
 

@@ -18,15 +18,16 @@ import { getOf, NO_BYTES } from './fixture.js';
 import { Cluster, KEY, linear, NODES, valueOf } from './rounds-cluster.js';
 
 /** The time that a message takes between two nodes. To the node itself it takes none. */
-const WAY_MS = 4;
+const ONE_WAY_MS = 4;
 /**
- * Longer than any round, and than a ballot lease, which would spare the next round its prepare.
+ * Longer than any round. It is also longer than a ballot lease, so the next round needs a prepare.
  */
 const QUIET_MS = 200;
 
 /**
- * LINEARIZABLE requests for one key on three nodes, each with a client of its own. Coordinators and
- * replicas are real.
+ * Runs the scenario in golden/linearizable.txt, and records each message as a line of text. The
+ * scenario sends LINEARIZABLE requests for one key to three nodes, with real coordinators and
+ * replicas. It consists of these steps:
  *
  * ```
  * put n1 a                the client of n1 writes a
@@ -41,11 +42,13 @@ export class RoundsRunner implements StepRunner {
   readonly #conversation = new Conversation(this.events);
   readonly #ballots: Version[] = [];
   #cluster: Cluster | undefined;
-  /** Clients that have no answer yet. */
+  /** The number of clients that have no answer yet. */
   #waiting = 0;
 
   async perform(step: string): Promise<void> {
-    const cluster = (this.#cluster ??= await Cluster.start((from, peer) => this.#way(from, peer)));
+    const cluster = (this.#cluster ??= await Cluster.start((from, peer) =>
+      this.#wrapWithRecording(from, peer),
+    ));
     const [verb = '', word = '', value = ''] = step.split(' ');
     switch (verb) {
       case 'put':
@@ -62,7 +65,7 @@ export class RoundsRunner implements StepRunner {
         await cluster.time.advance(QUIET_MS);
         break;
       case 'disk':
-        await this.#tellDisks(cluster);
+        await this.#recordDisks(cluster);
         break;
       default:
         throw new Error(`no such step: ${step}`);
@@ -79,7 +82,7 @@ export class RoundsRunner implements StepRunner {
     cluster.begin(node, { ...operation, onResponse });
   }
 
-  async #tellDisks({ replicas, time }: Cluster): Promise<void> {
+  async #recordDisks({ replicas, time }: Cluster): Promise<void> {
     for (const replica of replicas) {
       const held = await readOne({ replica, time }, KEY);
       const promised = replica.promises.of(KEY, hashKey(KEY, false));
@@ -89,13 +92,13 @@ export class RoundsRunner implements StepRunner {
     }
   }
 
-  /** The peer from a node to a replica. It records all messages. */
-  #way(from: string, peer: Peer): Peer {
+  /** Wraps the peer through which a node calls a replica, to delay and record all messages. */
+  #wrapWithRecording(from: string, peer: Peer): Peer {
     const to = peer.nodeId;
     const asks = (text: string): void => this.#conversation.say(from, to, text);
     const answers = (text: string): void => this.#conversation.say(to, from, text);
     const travel = (arrive: () => void): void => {
-      this.#cluster?.time.timers.after(from === to ? 0 : WAY_MS, arrive);
+      this.#cluster?.time.timers.after(from === to ? 0 : ONE_WAY_MS, arrive);
     };
     return wrapPeer(peer, {
       prepare: (call, slot) => {
@@ -152,7 +155,7 @@ export class RoundsRunner implements StepRunner {
       : `refused: it has promised ${this.#ballot(promised)}`;
   }
 
-  /** A record of a round has the ballot as its version. A header has no value. */
+  /** Describes a record by its value and its version, which is a ballot. A header has no value. */
   #record(record: Uint8Array): string {
     const value = valueOf(record);
     const ballot = this.#numbered(versionOf(record));

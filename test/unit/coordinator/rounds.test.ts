@@ -1,3 +1,7 @@
+// LINEARIZABLE and plain requests on one key, with three real replicas. The first argument of a
+// cluster method is the coordinator, 0 to 2. `put` and `get` are LINEARIZABLE, and `plain` writes
+// at QUORUM. A node in `cluster.cut` is cut off from the others.
+
 import { describe, expect, test } from 'vitest';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { maxVersionAt } from '../../../src/core/clocks/hlc.js';
@@ -31,16 +35,16 @@ describe('LINEARIZABLE requests', () => {
     for (const node of [0, 1, 2]) expect(await cluster.get(node)).toBe('b');
   });
 
-  test('compare with the version that users see', async () => {
+  test('compare an expected version with the last change, not with the last ballot', async () => {
     const cluster = await Cluster.start();
     const { version } = await cluster.put(0, 'a');
     await cluster.put(1, 'x', ABSENT);
-    const expect0 = encodeExpectation({
+    const expectFirst = encodeExpectation({
       kind: 'version',
       version: readVersion(version as Uint8Array, 0),
     });
-    expect((await cluster.put(2, 'b', expect0)).result).toBe(RESULT_CODES.applied);
-    expect((await cluster.put(2, 'c', expect0)).result).toBe(RESULT_CODES.lost);
+    expect((await cluster.put(2, 'b', expectFirst)).result).toBe(RESULT_CODES.applied);
+    expect((await cluster.put(2, 'c', expectFirst)).result).toBe(RESULT_CODES.lost);
   });
 
   test('read in one round trip if a majority holds the same record', async () => {
@@ -57,7 +61,7 @@ describe('LINEARIZABLE requests', () => {
     const ask = (node: number) =>
       cluster.run(node, getOf('k', { level: 'LINEARIZABLE', lockAge: true, deadlineMs: Infinity }));
     expect((await ask(0)).record).toBeUndefined();
-    // n3 receives the record late.
+    // n3 misses the record at first, so its lock age is lower than that of the others.
     cluster.cut.add('n3');
     await cluster.put(0, '{"holder":"a"}');
     await cluster.time.advance(1_000);
@@ -67,6 +71,7 @@ describe('LINEARIZABLE requests', () => {
       result: RESULT_CODES.lost,
       lockAgeMs: expect.any(Number) as number,
     });
+    // The ages allow 10 ms for the write to reach the disk.
     expect(lost.lockAgeMs).toBeGreaterThanOrEqual(990);
     expect(lost.lockAgeMs).toBeLessThanOrEqual(cluster.time.clock.monotonicMs());
     await cluster.time.advance(1_000);
@@ -104,7 +109,7 @@ describe('LINEARIZABLE requests', () => {
     await cluster.put(0, 'a');
     const open = cluster.id();
     await cluster.time.advance(10);
-    // One replica has a plain write, and no other learns of it. Its floor is above the id.
+    // Only n3 gets this plain write, which raises the key's floor there above the id `open`.
     cluster.cut.add('n1').add('n2');
     await cluster.run(2, putOf('k', recordFor('plain', cluster.id()), { level: 'ONE' }));
     cluster.cut.delete('n1');
@@ -179,7 +184,7 @@ describe('LINEARIZABLE requests', () => {
     expect(await cluster.get(0)).toBe('12');
   });
 
-  test('share a round, each with its own version and with what it found', async () => {
+  test('that share a round each get their own version, and see the value that the previous one left', async () => {
     const cluster = await Cluster.start();
     await cluster.put(0, 'start');
     await cluster.time.advance(100);
@@ -226,9 +231,9 @@ describe('LINEARIZABLE requests', () => {
       // Otherwise a ballot lease would save the prepare.
       await cluster.time.advance(LEASE_MS);
       cluster.prepares = 0;
-      cluster.sent = 0;
+      cluster.promisedRecords = 0;
       const { result } = await cluster.put(node, value, expectValue(before));
-      return [result, cluster.prepares, cluster.sent];
+      return [result, cluster.prepares, cluster.promisedRecords];
     };
     await cluster.put(0, 'a');
     expect(await write(0, 'b', 'a')).toEqual([RESULT_CODES.applied, 2, 0]);
@@ -256,7 +261,7 @@ describe('LINEARIZABLE requests', () => {
 });
 
 describe('plain requests', () => {
-  test('are visible to rounds, and a retry is recognized', async () => {
+  test('are visible to rounds, and make rounds refuse a request with an earlier id', async () => {
     const cluster = await Cluster.start();
     await cluster.put(0, 'a');
     const id = cluster.id();
@@ -292,8 +297,8 @@ describe('plain requests', () => {
     for (const replica of cluster.replicas) {
       await applyOne({ replica, time: cluster.time }, KEY, recordFor('far', far), copy);
     }
-    // It could be a retry that was answered and forgotten. That is ruled out once the clock has
-    // passed its version.
+    // The put's id is below the record's version, so it could be a retry whose result was
+    // forgotten. Such puts are refused until the clock has passed that version.
     expect((await cluster.put(0, 'a', expectValue('far'))).code).toBe('REFUSED');
     const ahead = { ...cluster.id(), wallMs: far.wallMs + 1 };
     for (const node of [0, 1]) await cluster.promise(node, ahead);
@@ -306,6 +311,7 @@ describe('plain requests', () => {
   test('succeed although one replica made a promise while its clock was wrong', async () => {
     const cluster = await Cluster.start();
     await cluster.put(1, 'a');
+    // 280 s is far beyond the tolerated drift.
     const [clock] = cluster.clocks as [VirtualClock];
     clock.skewMs = 280_000;
     const far = { ...cluster.id(), wallMs: clock.wallMs() };
@@ -335,7 +341,7 @@ describe('plain requests', () => {
     expect(valueOf(read.record)).toBe('a');
   });
 
-  test('leave no replica out of date that promised a higher ballot than the others', async () => {
+  test('leave no replica out of date, even if one had promised a far higher ballot', async () => {
     const cluster = await Cluster.start();
     const [clock] = cluster.clocks as [VirtualClock];
     clock.skewMs = 280_000;
@@ -350,7 +356,7 @@ describe('plain requests', () => {
     expect(await cluster.get(0)).toBe('a');
   });
 
-  test('need no stamp from a node whose clock went back', async () => {
+  test('get a current version from a node whose clock was ahead and went back', async () => {
     for (const isAtLimit of [false, true]) {
       const cluster = await Cluster.start();
       const [clock] = cluster.clocks as [VirtualClock];
@@ -376,7 +382,7 @@ describe('plain requests', () => {
     await cluster.settle(2);
     const answer = await cluster.plain(1, 'plain', stamp);
     expect(answer.code).toBeUndefined();
-    // By the version that users see, which rounds have not changed since.
+    // The response has the version of the last change, and not the ballot of the settling round.
     expect(encodeVersion(versionOf(answer.shadowingHeader as Uint8Array))).toEqual(version);
     expect(await cluster.get(2)).toBe('a');
   });
@@ -437,7 +443,7 @@ describe('plain requests', () => {
   });
 
   test.each(['QUORUM', 'LINEARIZABLE', 'ALL'] as const)(
-    'of which a replica is in doubt are read at %s by a round, where the others are too few',
+    'at %s are read by a round if one replica is in doubt and the others are too few',
     async (level) => {
       const cluster = await Cluster.start();
       await cluster.put(0, 'a');

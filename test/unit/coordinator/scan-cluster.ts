@@ -1,4 +1,4 @@
-// A coordinator, n1, that scans replicas in memory.
+// Builds a cluster for scan tests: one coordinator, n1, and replicas in memory.
 
 import { formCells } from '../../../src/core/cluster/cells.js';
 import { createPlacement, type Placement } from '../../../src/core/cluster/placement.js';
@@ -17,8 +17,9 @@ export type ScanInput = Partial<NodeScan> | Partial<NodeSnapshot>;
 export interface Cluster extends World {
   readonly placement: Placement;
   readonly peers: readonly MemoryPeer[];
+  /** Requests one page, and advances the virtual time until it arrives. */
   scan(input?: ScanInput, signal?: AbortSignal): Promise<NodePage | NodeFailure>;
-  /** All pages, one after another. */
+  /** Scans to the end, and returns the entries of all pages. */
   scanAll(input?: ScanInput): Promise<NodePage['entries'][number][]>;
 }
 
@@ -86,6 +87,7 @@ export function createCluster(
   });
 }
 
+/** Returns the keys of the entries as strings. */
 export function names(entries: NodePage['entries']): string[] {
   return entries.map(({ key }) => Buffer.from(key).toString('utf8'));
 }

@@ -1,3 +1,6 @@
+// Scans through one coordinator, n1, with replicas in memory. `createCluster(3, 3)` has three nodes
+// and three replicas of each key.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
@@ -15,12 +18,18 @@ import { createCluster, names, type Cluster } from './scan-cluster.js';
 
 const KEYS = Array.from({ length: 40 }, (_, i) => `key-${String(i).padStart(2, '0')}`);
 
-/** Stores one of the versions of a key on each replica; 0 for none. */
+/** The version at which `hold` stores a tombstone instead of a value. */
+const TOMBSTONE_VERSION = 3;
+
+/** Stores the key on each replica at that replica's entry in `versions`, where 0 means no record. */
 function hold(cluster: Cluster, key: string, versions: readonly number[]): void {
   for (const [i, peer] of cluster.peers.entries()) {
     const version = versions[i] ?? 0;
     if (version > 0) {
-      peer.hold(recordAt(key, `v${version}`, version, { tombstone: version === 3 }), key);
+      peer.hold(
+        recordAt(key, `v${version}`, version, { tombstone: version === TOMBSTONE_VERSION }),
+        key,
+      );
     }
   }
 }
@@ -45,7 +54,7 @@ describe('a scan of three replicas', () => {
           for (const peer of cluster.peers) peer.scanWork = scanWork;
           const expected = KEYS.flatMap((key, i) => {
             const newest = Math.max(...(versions[i] ?? []));
-            return newest === 0 || newest === 3 ? [] : [{ key, newest }];
+            return newest === 0 || newest === TOMBSTONE_VERSION ? [] : [{ key, newest }];
           });
           if (reverse) expected.reverse();
           const entries = await cluster.scanAll({ level: 'ALL', limit, reverse, keysOnly });
@@ -69,7 +78,8 @@ describe('a scan of three replicas', () => {
         for (const [i, key] of KEYS.entries()) hold(cluster, key, versions[i] ?? []);
         await cluster.scanAll();
         for (const [i, key] of KEYS.entries()) {
-          // The first two are asked: this node, and the first among equally good others.
+          // The scan asks n1, which is the coordinator, and n2, the first of the equally fast
+          // others.
           const [n1 = 0, n2 = 0] = versions[i] ?? [];
           const newest = Math.max(n1, n2);
           const holders = cluster.peers.filter(({ records }) => {
@@ -85,7 +95,10 @@ describe('a scan of three replicas', () => {
   });
 });
 
-/** Which scans since the last call asked for a digest. */
+/**
+ * For each request that the peer received since the last call, returns whether it asked for a
+ * digest.
+ */
 function digestsAsked(peer: MemoryPeer): boolean[] {
   return peer.scans.splice(0).map(({ asDigest }) => asDigest);
 }
@@ -100,7 +113,7 @@ test('replicas that agree send a digest, and are asked again only if one differs
     KEYS.toReversed(),
   );
   expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true]]);
-  // So that keys are read again from n2, which repairs it.
+  // Make n3 the slower peer, so that keys are read again from n2, which repairs n2.
   cluster.coordinator.recordPing('n3', 5);
   for (const differ of [
     () => hold(cluster, 'key-07', [1, 2]),
@@ -111,23 +124,24 @@ test('replicas that agree send a digest, and are asked again only if one differs
     expect(names(await cluster.scanAll())).toEqual(KEYS);
     expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true, false]]);
   }
-  // All differences have been repaired, except for the key that nobody can read.
+  // All differences have been repaired, except for the key that n1 cannot read.
   n1.corrupt.clear();
   expect(names(await cluster.scanAll())).toEqual(KEYS);
   expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true]]);
 });
 
 test.each([
-  ['as long on a second node', 33, 0],
-  ['for ever on a second node', 5_000, 1],
-])('a page that takes long here, and %s, needs a third only if it must', async (_, ms, third) => {
+  ['not hedged if the second node takes about as long', { secondNodeMs: 33, hedges: 0 }],
+  ['hedged to a third node if the second node hangs', { secondNodeMs: 5_000, hedges: 1 }],
+])('a page that takes 30 ms on the local node is %s', async (_, { secondNodeMs, hedges }) => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
-  for (const [at, peer] of cluster.peers.entries()) peer.delayMs = () => (at === 1 ? ms : 30);
+  for (const [at, peer] of cluster.peers.entries())
+    peer.delayMs = () => (at === 1 ? secondNodeMs : 30);
   expect(await cluster.scan()).toMatchObject({ kind: 'page' });
   expect([cluster.peers[2]?.scans.length, cluster.coordinator.counters.hedges]).toEqual([
-    third,
-    third,
+    hedges,
+    hedges,
   ]);
 });
 
@@ -144,13 +158,14 @@ test('a full page is accepted from a node of an earlier release, which knows no 
 });
 
 test.each([1, 2])(
-  'a count returns the newest and the last key, and how many others live (%i)',
+  'a count returns the newest key, the last key and the number of the others (n2 and n3 at version %i)',
   async (second) => {
     const cluster = createCluster(3, 3);
     for (const key of KEYS) hold(cluster, key, [1, second, second]);
     hold(cluster, 'key-07', [4, 4, 4]);
-    hold(cluster, 'key-39', [3, 3, 3]);
+    hold(cluster, 'key-39', [TOMBSTONE_VERSION, TOMBSTONE_VERSION, TOMBSTONE_VERSION]);
     const page = (await cluster.scan({ keysOnly: true, countOnly: true })) as NodePage;
+    // Of the 39 live keys, two are returned.
     expect([names(page.entries), page.omitted]).toEqual([['key-07', 'key-38'], 37]);
   },
 );
@@ -224,7 +239,7 @@ test('a page is limited in bytes, but a single larger record is still returned',
   expect(names(await cluster.scanAll())).toEqual(['a', 'b', 'c', 'd']);
 });
 
-test('a scan goes on without a node that failed, once', async () => {
+test('a scan is retried once without a node that failed', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   const [, n2, n3] = cluster.peers as [MemoryPeer, MemoryPeer, MemoryPeer];
@@ -243,7 +258,7 @@ test('a scan goes on without a node that failed, once', async () => {
   expect(names(await cluster.scanAll({ level: 'ONE' }))).toEqual(KEYS);
 });
 
-test('a scan goes around a replica that sheds load', async () => {
+test('a scan uses another replica if one refuses it as overloaded', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   const [n1, n2, n3] = cluster.peers as [MemoryPeer, MemoryPeer, MemoryPeer];
@@ -274,7 +289,7 @@ test('a scan fails with OVERLOADED if too many replicas shed load', async () => 
   expect(await cluster.scan()).toMatchObject({ code: 'NO_QUORUM' });
 });
 
-test('a key that one replica cannot read is read from the others; if they are too few, the error names it', async () => {
+test('a key that one replica cannot read is read from the others, and is named in the error if they are too few', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   const [n1, n2] = cluster.peers as [MemoryPeer, MemoryPeer, MemoryPeer];
@@ -348,7 +363,7 @@ test('a scan ends at its deadline, and when its caller cancels', async () => {
   expect(cluster.coordinator.counters.inFlight).toBe(0);
 });
 
-test('a scan does without a node that hangs, and the following ones do not ask it', async () => {
+test('a scan completes without a silent node, and later scans do not ask that node', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   await cluster.scan();

@@ -58,7 +58,7 @@ export function kept(record: Uint8Array): Answer {
   return { kind: 'kept', header: headerOf(record) };
 }
 
-/** The refusal of a replica that has promised the ballot of this time to another coordinator. */
+/** Returns the refusal of a replica that has promised another coordinator the ballot at `atMs`. */
 export function preempted(atMs: number): ReplicaFailure {
   const promised = encodeVersion(versionAt(atMs, 8));
   return { kind: 'refused', code: 'REFUSED', message: 'promised', promised };
@@ -80,6 +80,7 @@ interface Input extends OperationInput {
   readonly timeoutMs?: number;
 }
 
+/** A call that the coordinator has sent to a replica. */
 interface Sent {
   readonly node: string;
   readonly kind: string;
@@ -95,15 +96,17 @@ interface Wait {
 }
 
 /**
- * The operations of one coordinator on the key `k`. Its replicas n1, n2, ... answer when and what
- * the test says. Every random pause is half of its bound.
+ * Runs the operations of one coordinator on the key `k`. The replicas n1, n2 and so on do nothing
+ * by themselves: the test decides when and how each call is answered. Every random pause is half of
+ * its upper bound.
  */
 export class ScriptedCluster {
   readonly time = createVirtualTime(START_MS - UPTIME_MS);
   readonly context: CoordinatorContext;
   readonly rounds: LinearRounds;
+  /** The replicas that are not connected. */
   readonly down = new Set<string>();
-  /** Such as `n3 at n1`: n1 keeps a hint for n3. */
+  /** The hints that were stored. `n3 at n1` means that n1 holds a hint for n3. */
   readonly hints: string[] = [];
   readonly observed: Version[] = [];
   readonly waits: Wait[] = [];
@@ -114,14 +117,19 @@ export class ScriptedCluster {
   /** Replaces the coordinator's clock as the source of stamps. */
   stamp: (() => Promise<Version>) | undefined;
   readonly #router: Router;
-  readonly #incarnations = { version: 0, changedAt: (id: string) => Number(id === this.#forgot) };
-  #forgot = '';
+  readonly #incarnations = {
+    version: 0,
+    changedAt: (id: string) => Number(id === this.#nodeWithLostData),
+  };
+  #nodeWithLostData = '';
   readonly #unanswered: Sent[] = [];
+  /** The calls that {@link calls} has not reported yet. */
   readonly #unseen: Sent[] = [];
   #ids = 0;
 
   static async start(choices: Choices = {}): Promise<ScriptedCluster> {
     const cluster = new ScriptedCluster(choices);
+    // Read the hedging clock regularly, or it would take the uptime for a pause of the process.
     for (let ms = 10; ms <= UPTIME_MS; ms += 10) cluster.context.hedging.activeTimeMs(ms);
     await cluster.time.advance(UPTIME_MS);
     return cluster;
@@ -185,7 +193,10 @@ export class ScriptedCluster {
     this.rounds = new LinearRounds(this.context);
   }
 
-  /** A LINEARIZABLE put. Its id is of the millisecond before the test began, unless one is given. */
+  /**
+   * Starts a LINEARIZABLE put. By default, its request id is from the millisecond before the test
+   * began.
+   */
   put(value: string, input: Input = {}, id = this.#id()): TestOperation {
     const record = recordAt('k', value, 0, { version: id });
     const put = putOf('k', record, this.#timed({ level: 'LINEARIZABLE', ...input }));
@@ -193,14 +204,14 @@ export class ScriptedCluster {
     return put;
   }
 
-  /** A read that begins as a round. It may be a step of a transaction. */
+  /** Starts a read that runs as a round. With `step`, it is a step of a transaction. */
   round(step?: StepOptions, input: Input = {}, scope?: RequestScope): TestOperation {
     const get = getOf('k', this.#timed({ level: 'LINEARIZABLE', ...input }));
     this.rounds.read(this.#target(get), step, scope);
     return get;
   }
 
-  /** A plain write, by default at QUORUM. */
+  /** Starts a plain write, by default at QUORUM. */
   write(record: Uint8Array, input: Input = {}): TestOperation {
     const put = putOf('k', record, this.#timed(input));
     new WriteOperation(this.context, this.#target(put), this.nowMs).start();
@@ -225,13 +236,13 @@ export class ScriptedCluster {
     return this.#router.peer(node) as PeerState;
   }
 
-  /** The coordinator learns that the node has lost its data. */
-  forget(node: string): void {
-    this.#forgot = node;
+  /** Tells the coordinator that the node has lost its data. */
+  loseData(node: string): void {
+    this.#nodeWithLostData = node;
     this.#incarnations.version = 1;
   }
 
-  /** The deadline has come, but no timer has noticed it yet. */
+  /** Moves the clock to the operation's deadline, without running any timer. */
   reachDeadline({ deadlineMs }: TestOperation): void {
     this.time.clock.monotonicMs = () => deadlineMs;
   }
@@ -257,7 +268,10 @@ export class ScriptedCluster {
     }
   }
 
-  /** The calls since the last look, such as `prepare n1 n2, accept n1 n2 n3`. */
+  /**
+   * Lists the calls that were sent since the last use of this method, such as `prepare n1 n2,
+   * accept n1 n2 n3`.
+   */
   async calls(): Promise<string> {
     await this.time.runReady();
     const words = this.#unseen.splice(0).map(({ kind, node }, i, all) => {
@@ -332,7 +346,7 @@ export class ScriptedCluster {
   }
 }
 
-/** The record with one wrong bit. */
+/** Returns a copy of the record with one wrong bit. */
 export function damaged(record: Uint8Array): Uint8Array {
   return Uint8Array.from(record, (byte, at) => (at === record.length - 1 ? byte ^ 1 : byte));
 }

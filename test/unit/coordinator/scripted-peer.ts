@@ -19,7 +19,10 @@ export type SentCall =
       readonly part: 'record' | 'header';
     };
 
-/** A replica that answers when and what the test says, starting with the oldest call. */
+/**
+ * A replica that does nothing by itself. Calls stay in `waiting` until the test answers them,
+ * oldest first.
+ */
 export class ScriptedPeer implements Peer {
   connected = true;
   readonly waiting: SentCall[] = [];
@@ -50,7 +53,7 @@ export class ScriptedPeer implements Peer {
   }
 
   callRpc(): Promise<ReplicaFailure> {
-    throw new Error('nothing is asked here');
+    throw new Error('not scripted');
   }
 
   /** Answers the oldest call. */

@@ -26,7 +26,8 @@ test.each(Object.entries(READS))(
           return kernel.nowMs - beganMs;
         }),
       );
-      // The slowest read has met that replica, and was hedged.
+      // The slowest read had to repair the slow replica, and that repair was hedged once it was
+      // overdue.
       expect(Math.max(...timesMs)).toBeGreaterThan(OVERDUE_CALL_MS);
       expect(Math.max(...timesMs)).toBeLessThan(2 * OVERDUE_CALL_MS);
     }),

@@ -1,3 +1,5 @@
+// How the status that gossip reports for a node affects the calls that a coordinator sends to it.
+
 import { expect, test } from 'vitest';
 import {
   createWorld,
@@ -15,6 +17,7 @@ const NODES = ['n1', 'n2', 'n3', 'n4'].map((id) => ({ id, zone: 'a' }));
 interface SteeringFixture extends World {
   readonly peers: readonly ScriptedPeer[];
   run(operation: TestOperation): TestOperation;
+  /** The nodes that have an unanswered call. */
   asked(): readonly string[];
 }
 
@@ -38,7 +41,7 @@ function createFixture(): SteeringFixture {
 
 const put = (): TestOperation => putOf('k', recordAt('k', 'v', 0), { receipt: true });
 
-test('a node that is believed dead is sent nothing, gets a hint, and is explained in the receipt', () => {
+test('a dead node gets a hint instead of the write, and the receipt lists it as unreachable', () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   fixture.coordinator.setGossipStatus('n3', 'dead');
@@ -63,7 +66,7 @@ test('a suspected node is read last, but still written to', () => {
   expect(fixture.asked()).toEqual(['n1', 'n2', 'n3']);
 });
 
-test('a node that answers is used again at once, whatever was believed, and this is reported once', () => {
+test('a suspected or dead node that answers is used again at once, and is reported alive once', () => {
   const fixture = createFixture();
   const [n1, , n3] = fixture.peers;
   fixture.run(put());
@@ -78,7 +81,7 @@ test('a node that answers is used again at once, whatever was believed, and this
   expect(fixture.alive).toEqual(['n1', 'n3']);
 });
 
-test('a failed call does not count as a sign of life', () => {
+test('a failed call does not make a dead node alive', () => {
   const fixture = createFixture();
   fixture.run(put());
   fixture.coordinator.setGossipStatus('n3', 'dead');

@@ -1,3 +1,5 @@
+// Batching: LINEARIZABLE requests that wait for the same key on one coordinator share a round.
+
 import { describe, expect, test } from 'vitest';
 import { encodeCount, unpackSum, withSum } from '../../../src/core/paxos/addition.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
@@ -39,7 +41,7 @@ describe('requests that wait for the same key on one node', () => {
     expect(cluster.accepts).toBe(NODES.length);
   });
 
-  test('get the value that a compare-and-set lost to, and not a later one', async () => {
+  test('report the value that a compare-and-set lost to, and not a later value', async () => {
     const cluster = await Cluster.start();
     await cluster.put(0, '3');
     const [first, lost, next] = await Promise.all([
@@ -52,7 +54,7 @@ describe('requests that wait for the same key on one node', () => {
     expect(sumOf(next)).toBe(5);
   });
 
-  test('never show a sum under the version of a later one, which could then be overwritten unseen', async () => {
+  test('never expose a sum with the version of a later addition, which a compare-and-set could then overwrite', async () => {
     const cluster = await Cluster.start();
     const [, between] = await Promise.all([
       add(cluster, 4),
@@ -65,7 +67,7 @@ describe('requests that wait for the same key on one node', () => {
     expect([swap.result, await cluster.get(2)]).toEqual([RESULT_CODES.lost, '5']);
   });
 
-  test('write one value in each ballot, so that no version has two values', async () => {
+  test('get different versions if they are puts, so that no version has two values', async () => {
     const cluster = await Cluster.start();
     const puts = await Promise.all(['a', 'b', 'c', 'd'].map((value) => cluster.put(0, value)));
     const versions = puts.map(({ version }) => Buffer.from(version ?? []).toString('hex'));
@@ -73,7 +75,7 @@ describe('requests that wait for the same key on one node', () => {
     expect(await cluster.get(2)).toBe('d');
   });
 
-  test('have an unknown outcome after a preempted ballot, even if the next one refuses them', async () => {
+  test('have an unknown outcome if their first ballot is preempted and the next round refuses them', async () => {
     const cluster = await Cluster.start();
     const choices = { level: 'LINEARIZABLE', add: 1, inTurn: true, deadlineMs: 60_000 } as const;
     const late = operationOf('put', KEY, recordFor('', cluster.id()), choices);

@@ -6,8 +6,12 @@ import { MemoryPeer } from './memory-peer.js';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 
 const IDS = ['n1', 'n2', 'n3', 'n4', 'n5'];
+/** Every pair of nodes other than the coordinator, n1. */
 const PAIRS = IDS.slice(1).flatMap((a, at) => IDS.slice(at + 2).map((b) => [a, b]));
 
+/**
+ * Returns a cluster in which all five nodes hold every key, and the `silent` ones do not respond.
+ */
 function worldWithout(silent: readonly string[]): World {
   const time = createVirtualTime(START_MS);
   const members = IDS.map((id) => ({ id, address: `${id}:1`, zone: 'a' }));
@@ -17,7 +21,7 @@ function worldWithout(silent: readonly string[]): World {
   return createWorld({ placement: createPlacement(members, IDS.length), time, peerOf });
 }
 
-test.each(PAIRS)('reads go on when %s and %s of five replicas fall silent', async (...silent) => {
+test.each(PAIRS)('reads succeed while %s and %s of five replicas are silent', async (...silent) => {
   const world = worldWithout(silent);
   const reads = Array.from({ length: 20 }, () => getOf('k', { deadlineMs: Infinity }));
   for (const read of reads) world.coordinator.execute(read);
@@ -25,7 +29,7 @@ test.each(PAIRS)('reads go on when %s and %s of five replicas fall silent', asyn
   expect(reads.map(({ answers }) => answers)).toEqual(reads.map(() => [SUCCESS_RESPONSE]));
 });
 
-test.each(PAIRS)('scans go on when %s and %s of five replicas fall silent', async (...silent) => {
+test.each(PAIRS)('scans succeed while %s and %s of five replicas are silent', async (...silent) => {
   const world = worldWithout(silent);
   const scan = {
     kind: 'scan',

@@ -1,3 +1,7 @@
+// The steps of a plain write. The test answers for each replica, and `cluster.calls()` lists the
+// calls that were sent. Times are milliseconds from now, and a version more than 500 ms ahead
+// counts as coming from a faulty clock.
+
 import { describe, expect, test } from 'vitest';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -24,15 +28,16 @@ const RECORD = recordAt('k', 'v', -100);
 const FULL: Answer = { ...BUSY, code: 'DISK_FULL' };
 const MOVED: Answer = { ...BUSY, code: 'PLACEMENT_CHANGED' };
 
+/** The response of a replica that keeps its own record, whose version is `atMs`. */
 const keptAt = (atMs: number): Answer => kept(recordAt('k', 'other', atMs));
 
 /** n1 gives the first answer, n2 the second, and so on. */
-async function answerInTurn(cluster: ScriptedCluster, answers: readonly Answer[]): Promise<void> {
+async function answerInOrder(cluster: ScriptedCluster, answers: readonly Answer[]): Promise<void> {
   for (const [i, answer] of answers.entries()) await cluster.answer(answer, `n${i + 1}`);
 }
 
 describe('a write', () => {
-  test('is itself the call that replicas get', async () => {
+  test('carries all fields of a replica call, so that it can be sent as it is', async () => {
     const { context } = await ScriptedCluster.start();
     const traceparent = new Uint8Array(25).fill(1);
     const put = putOf('k', RECORD, { traceparent, deadlineMs: 77 });
@@ -44,19 +49,46 @@ describe('a write', () => {
   });
 
   test.each([
-    ['waits for the third disk', 'QUORUM', [FULL, FULL], undefined],
-    ['has no effect', 'QUORUM', [FULL, FULL, FULL], ['DISK_FULL', 'none']],
-    ['may have taken effect', 'QUORUM', [FULL, FULL, APPLIED], ['NO_QUORUM', 'unknown']],
-    ['does not wait once it is stored', 'ALL', [APPLIED, FULL], ['NO_QUORUM', 'unknown']],
-    ['does not wait for other reasons', 'QUORUM', [BUSY, BUSY], ['NO_QUORUM', 'unknown']],
-    ['has no single reason', 'ONE', [BUSY, FULL, BUSY], ['NO_QUORUM', 'none']],
-    ['was not sent', 'ONE', [UNSENT, UNSENT, UNSENT], ['NO_QUORUM', 'none']],
-    ['met another member list', 'ONE', [MOVED, MOVED, MOVED], ['NO_QUORUM', 'none']],
-    ['was lost on one way', 'ONE', [BUSY, LOST, BUSY], ['NO_QUORUM', 'unknown']],
-  ] as const)('that replicas refuse %s', async (_, level, answers, failure) => {
+    [
+      'waits for the third replica if two disks are full',
+      { level: 'QUORUM', answers: [FULL, FULL], failure: undefined },
+    ],
+    [
+      'fails with DISK_FULL and no effect if all disks are full',
+      { level: 'QUORUM', answers: [FULL, FULL, FULL], failure: ['DISK_FULL', 'none'] },
+    ],
+    [
+      'may have taken effect if two disks are full and the third replica stores it',
+      { level: 'QUORUM', answers: [FULL, FULL, APPLIED], failure: ['NO_QUORUM', 'unknown'] },
+    ],
+    [
+      'fails at once at ALL if one replica has stored it and one disk is full',
+      { level: 'ALL', answers: [APPLIED, FULL], failure: ['NO_QUORUM', 'unknown'] },
+    ],
+    [
+      'fails at once if two replicas refuse it as overloaded',
+      { level: 'QUORUM', answers: [BUSY, BUSY], failure: ['NO_QUORUM', 'unknown'] },
+    ],
+    [
+      'fails with NO_QUORUM if replicas refuse it for different reasons',
+      { level: 'ONE', answers: [BUSY, FULL, BUSY], failure: ['NO_QUORUM', 'none'] },
+    ],
+    [
+      'has no effect if no call was sent',
+      { level: 'ONE', answers: [UNSENT, UNSENT, UNSENT], failure: ['NO_QUORUM', 'none'] },
+    ],
+    [
+      'fails with NO_QUORUM if the replicas have another member list',
+      { level: 'ONE', answers: [MOVED, MOVED, MOVED], failure: ['NO_QUORUM', 'none'] },
+    ],
+    [
+      'may have taken effect if one call was lost',
+      { level: 'ONE', answers: [BUSY, LOST, BUSY], failure: ['NO_QUORUM', 'unknown'] },
+    ],
+  ] as const)('%s', async (_, { level, answers, failure }) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD, { level });
-    await answerInTurn(cluster, answers);
+    await answerInOrder(cluster, answers);
     expect(put.answers.map(({ code, outcome }) => [code, outcome])).toEqual(
       failure ? [failure] : [],
     );
@@ -66,10 +98,10 @@ describe('a write', () => {
   test.each([
     [-10, 500],
     [500, -10],
-  ])('names the newest record that hides it (%i, %i)', async (...times) => {
+  ])('reports the newest record that shadows it (replicas at %i and %i ms)', async (...times) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD, { receipt: true });
-    await answerInTurn(cluster, times.map(keptAt));
+    await answerInOrder(cluster, times.map(keptAt));
     const newest = recordAt('k', 'other', 500);
     const receipt = { shadowedBy: versionOf(newest) };
     expect(put.answers).toMatchObject([
@@ -81,7 +113,7 @@ describe('a write', () => {
   test.each([
     ['is stored', APPLIED, undefined],
     ['was stored before', kept(RECORD), undefined],
-    ['is hidden', keptAt(0), headerOf(recordAt('k', 'other', 0))],
+    ['is shadowed', keptAt(0), headerOf(recordAt('k', 'other', 0))],
   ])('that %s has no receipt unless it asks for one', async (_, answer, shadowingHeader) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD);
@@ -93,32 +125,59 @@ describe('a write', () => {
   });
 
   test.each([
-    ['its coordinator', 'n2', [APPLIED, APPLIED, LOST], ['n3 at n2']],
-    ['the first replica that has it', 'n1', [BUSY, kept(RECORD), APPLIED], ['n1 at n2']],
-    ['a replica that has it, for each', 'n1', [LOST, APPLIED, UNSENT], ['n1 at n2', 'n3 at n2']],
-    ['nobody if a promise refused it', 'n1', [APPLIED, APPLIED, preempted(5)], []],
-    ['nobody if nobody has it', 'n1', [LOST, LOST, LOST], []],
-  ])('leaves its hints with %s', async (_, self, answers, hints) => {
+    [
+      'leaves a hint with its coordinator, if that has the record',
+      { self: 'n2', answers: [APPLIED, APPLIED, LOST], hints: ['n3 at n2'] },
+    ],
+    [
+      'otherwise leaves a hint with the first replica that has the record',
+      { self: 'n1', answers: [BUSY, kept(RECORD), APPLIED], hints: ['n1 at n2'] },
+    ],
+    [
+      'leaves a hint for each replica that missed it',
+      { self: 'n1', answers: [LOST, APPLIED, UNSENT], hints: ['n1 at n2', 'n3 at n2'] },
+    ],
+    [
+      'leaves no hint for a replica that refused it because of a promise',
+      { self: 'n1', answers: [APPLIED, APPLIED, preempted(5)], hints: [] },
+    ],
+    [
+      'leaves no hint if no replica has the record',
+      { self: 'n1', answers: [LOST, LOST, LOST], hints: [] },
+    ],
+  ])('%s', async (_, { self, answers, hints }) => {
     const cluster = await ScriptedCluster.start({ self });
     cluster.write(RECORD);
-    await answerInTurn(cluster, answers);
+    await answerInOrder(cluster, answers);
     expect(cluster.hints).toEqual(hints);
   });
 });
 
-describe('a write goes on as a round', () => {
+describe('a write continues as a round', () => {
   const proposal = recordAt('k', 'older', -50, { dedupTable: encodeDedupTable(ZERO_VERSION) });
 
   test.each([
-    ['promises', [preempted(5), preempted(5)], undefined],
-    ['the record of a round', [BUSY, kept(proposal)], undefined],
-    ['rising versions of wrong clocks', [keptAt(600), keptAt(700)], 700],
-    ['falling versions of wrong clocks', [keptAt(700), keptAt(600)], 700],
-    ['one version of a wrong clock', [keptAt(501), APPLIED, APPLIED], 501],
-  ])('if it meets %s', async (_, answers, aboveMs) => {
+    ['promises block it', { answers: [preempted(5), preempted(5)], aboveMs: undefined }],
+    [
+      'a replica keeps the record of a round',
+      { answers: [BUSY, kept(proposal)], aboveMs: undefined },
+    ],
+    [
+      'replicas keep versions from faulty clocks, the highest last',
+      { answers: [keptAt(600), keptAt(700)], aboveMs: 700 },
+    ],
+    [
+      'replicas keep versions from faulty clocks, the highest first',
+      { answers: [keptAt(700), keptAt(600)], aboveMs: 700 },
+    ],
+    [
+      'one replica keeps a version from a faulty clock',
+      { answers: [keptAt(501), APPLIED, APPLIED], aboveMs: 501 },
+    ],
+  ])('if %s', async (_, { answers, aboveMs }) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD);
-    await answerInTurn(cluster, answers);
+    await answerInOrder(cluster, answers);
     expect(await cluster.calls()).toBe('write n1 n2 n3, prepare n1 n2');
     const above = aboveMs ? encodeVersion(versionAt(aboveMs)) : NO_BYTES;
     expect([cluster.lastPrepare?.above, cluster.context.inFlight.count]).toEqual([above, 1]);
@@ -126,20 +185,26 @@ describe('a write goes on as a round', () => {
     expect(put.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
   });
 
-  test('if it meets a promise, and the replica that it still needs is silent', async () => {
+  test('if a promise blocks it, and the replica that it still needs is silent', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.write(RECORD);
-    await answerInTurn(cluster, [APPLIED, preempted(5)]);
+    await answerInOrder(cluster, [APPLIED, preempted(5)]);
     expect(await cluster.nextCalls()).toBe('20 ms: prepare n1 n2');
   });
 
   test.each([
-    ['that replica answers', preempted(5), true, undefined],
-    ['it has met no promise', BUSY, false, 'TIMED_OUT'],
-  ])('but not if %s', async (_, refusal, isAnswered, code) => {
+    [
+      'the third replica answers in time',
+      { refusal: preempted(5), isAnswered: true, code: undefined },
+    ],
+    [
+      'the refusal was not due to a promise',
+      { refusal: BUSY, isAnswered: false, code: 'TIMED_OUT' },
+    ],
+  ])('but not if %s', async (_, { refusal, isAnswered, code }) => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD, { timeoutMs: 50 });
-    await answerInTurn(cluster, [APPLIED, refusal]);
+    await answerInOrder(cluster, [APPLIED, refusal]);
     await cluster.time.advance(10);
     if (isAnswered) await cluster.answer(APPLIED, 'n3');
     await cluster.time.advance(50);
@@ -147,9 +212,12 @@ describe('a write goes on as a round', () => {
   });
 
   test.each([
-    ['takes effect', undefined, 'v', undefined],
-    ['loses to a newer change', recordAt('k', 'newer', -50), 'newer', versionAt(-50)],
-  ])('which %s', async (_, held, value, shadowedBy) => {
+    ['applies the write', { held: undefined, value: 'v', shadowedBy: undefined }],
+    [
+      'reports the write as shadowed if the key has a newer change',
+      { held: recordAt('k', 'newer', -50), value: 'newer', shadowedBy: versionAt(-50) },
+    ],
+  ])('which %s', async (_, { held, value, shadowedBy }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.held = held;
     const put = cluster.write(RECORD, { receipt: true });
@@ -163,19 +231,25 @@ describe('a write goes on as a round', () => {
   });
 
   test.each([
-    ['succeeds', APPLIED, [{ code: undefined }], ''],
-    ['fails', BUSY, [{ code: 'NO_QUORUM', outcome: 'unknown' }], ''],
-    ['tries a higher ballot', preempted(5), [], 'prepare n1 n2'],
-  ])('which at ALL waits for the third replica, and then %s', async (_, last, answers, calls) => {
-    const cluster = await ScriptedCluster.start();
-    const put = cluster.write(RECORD, { level: 'ALL' });
-    await cluster.answer(preempted(-10), 'n1', 'n2', 'n3');
-    await cluster.answer(PROMISED, 'n1', 'n2');
-    await cluster.answer(APPLIED, 'n1', 'n2');
-    await cluster.calls();
-    expect(put.answers).toEqual([]);
-    await cluster.answer(last, 'n3');
-    await cluster.time.advance(5);
-    expect([put.answers, await cluster.calls()]).toMatchObject([answers, calls]);
-  });
+    ['succeeds', { lastAnswer: APPLIED, answers: [{ code: undefined }], calls: '' }],
+    [
+      'fails',
+      { lastAnswer: BUSY, answers: [{ code: 'NO_QUORUM', outcome: 'unknown' }], calls: '' },
+    ],
+    ['tries a higher ballot', { lastAnswer: preempted(5), answers: [], calls: 'prepare n1 n2' }],
+  ])(
+    'which at ALL waits for the third replica, and then %s',
+    async (_, { lastAnswer, answers, calls }) => {
+      const cluster = await ScriptedCluster.start();
+      const put = cluster.write(RECORD, { level: 'ALL' });
+      await cluster.answer(preempted(-10), 'n1', 'n2', 'n3');
+      await cluster.answer(PROMISED, 'n1', 'n2');
+      await cluster.answer(APPLIED, 'n1', 'n2');
+      await cluster.calls();
+      expect(put.answers).toEqual([]);
+      await cluster.answer(lastAnswer, 'n3');
+      await cluster.time.advance(5);
+      expect([put.answers, await cluster.calls()]).toMatchObject([answers, calls]);
+    },
+  );
 });

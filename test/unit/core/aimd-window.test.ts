@@ -2,6 +2,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { AimdWindow } from '../../../src/core/load/aimd-window.js';
 
+/** Reports this many timely answers, and returns the window's new size. */
 function grown(window: AimdWindow, answers: number): number {
   for (let i = 0; i < answers; i++) window.grow();
   return window.size;
@@ -19,7 +20,7 @@ describe('a window', () => {
     expect(window.size).toBeGreaterThan(44);
   });
 
-  test('halves once for all calls that were under way, and again for calls sent after that', () => {
+  test('halves once for all calls that were in flight, and again for calls sent after that', () => {
     const window = new AimdWindow(16, 512);
     grown(window, 1_000);
     window.shrink(10, 20);
@@ -29,7 +30,7 @@ describe('a window', () => {
     expect(window.size).toBe(128);
   });
 
-  test('starts again for a new connection', () => {
+  test('returns to its minimum and doubles again after a reset', () => {
     const window = new AimdWindow(16, 512);
     grown(window, 1_000);
     window.shrink(0, 100);

@@ -7,6 +7,7 @@ test('about one answer in a hundred takes longer than the p99 estimate, however 
   for (const scaleMs of [0.2, 5, 400]) {
     const random = seededRandom(7);
     const estimate = new ResponseTimes();
+    // Draws response times from an exponential distribution.
     const draw = (): number => scaleMs * -Math.log(1 - random.fraction());
     for (let i = 0; i < 20_000; i++) estimate.recordLatency(draw(), 0);
     let above = 0;
@@ -22,7 +23,7 @@ test('about one answer in a hundred takes longer than the p99 estimate, however 
   }
 });
 
-test('the node itself is asked first, then the fastest, then by preference, and suspects last', () => {
+test('peers are ordered with the local node first, then by speed, then by preference, and suspected ones last', () => {
   const peers = [
     { local: false, typicalMs: 3, isSuspected: false },
     { local: false, typicalMs: 1, isSuspected: false },
@@ -44,7 +45,7 @@ test('a lost call makes a peer silent only until a later call is answered', () =
   expect([times.isSilent(505), times.isSilent(600)]).toEqual([false, true]);
 });
 
-test('a silent peer that is no longer asked gets another chance', () => {
+test('a silent peer that has not been called for over a second is tried again', () => {
   const times = new ResponseTimes();
   times.recordSent(0);
   expect([times.isRecentlySilent(100), times.isRecentlySilent(1_500)]).toEqual([true, false]);

@@ -1,7 +1,10 @@
 import type { DedupEntry } from '../../../src/core/paxos/dedup-table.js';
 import { readVersion, type Version } from '../../../src/core/records/version.js';
 
-/** The requests that a deduplication table lists, in its order. */
+/**
+ * Returns the requests that a deduplication table lists, in order. This decodes the layout in
+ * src/core/paxos/dedup-table.ts independently of the product's reader.
+ */
 export function answeredIn(dedupTable: Uint8Array): DedupEntry[] {
   const answered: DedupEntry[] = [];
   const writersAt = dedupTable.length - 8 * (dedupTable[17] as number);

@@ -4,8 +4,7 @@ import type { RecordFields } from '../../../src/core/records/record.js';
 import { MAX_LOGICAL, MAX_WALL_MS, type Version } from '../../../src/core/records/version.js';
 
 /**
- * Every property runs on the same cases each time. A failure shows the smallest case that breaks
- * it.
+ * The options of fast-check. The seed is fixed, so every property runs on the same cases each time.
  */
 export const LAW = { seed: 20_140_712, numRuns: 300 } as const;
 

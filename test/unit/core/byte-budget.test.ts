@@ -9,8 +9,11 @@ import { Cancellation } from '../../../src/core/cancellation.js';
 
 const MB = 1_000_000;
 
-/** Room for work on four values, two for a connection, and twenty in buffers. */
-function stage() {
+/**
+ * Returns a budget with room for work on four values of 1 MB, two on one connection, and twenty in
+ * buffers. `open` adds the account of a connection, and its `claim` starts work once there is room.
+ */
+function createBudget() {
   const limits = { callBytes: 4 * MB, connectionBytes: 2 * MB, bufferBytes: 20 * MB };
   const budget = new ByteBudget(limits);
   const started: string[] = [];
@@ -28,7 +31,7 @@ function stage() {
 }
 
 test('a claim starts while any byte is free, however large it is', () => {
-  const { started, open } = stage();
+  const { started, open } = createBudget();
   const [a, b] = [open('a'), open('b')];
   a.claim(100 * MB);
   b.claim();
@@ -38,7 +41,7 @@ test('a claim starts while any byte is free, however large it is', () => {
 });
 
 test('accounts take turns, however many claims each has', () => {
-  const { started, open } = stage();
+  const { started, open } = createBudget();
   const [full, a, b] = [open('full'), open('a'), open('b')];
   full.charge(4 * MB);
   for (const account of [a, a, a, b, b, b]) account.claim();
@@ -46,8 +49,8 @@ test('accounts take turns, however many claims each has', () => {
   expect(started.join('')).toBe('abab');
 });
 
-test('what a client has not read delays its own work, and no other', () => {
-  const { started, open } = stage();
+test("responses that a client has not read delay only that client's work", () => {
+  const { started, open } = createBudget();
   const [slow, quick] = [open('slow'), open('quick')];
   slow.chargeBuffer(9 * MB);
   slow.claim();
@@ -58,7 +61,7 @@ test('what a client has not read delays its own work, and no other', () => {
 });
 
 test('small work never waits, nor does a connection that holds little', () => {
-  const { open } = stage();
+  const { open } = createBudget();
   const [loud, quiet] = [open('loud'), open('quiet')];
   loud.charge(4 * MB);
   expect(loud.hasCapacityFor(SMALL_BYTES)).toBe(true);
@@ -67,8 +70,8 @@ test('small work never waits, nor does a connection that holds little', () => {
   expect(quiet.hasCapacityFor(CONNECTION_ALLOWANCE_BYTES + 1)).toBe(false);
 });
 
-test('full buffers evict those whose bytes have not moved for longest, and no more than needed', () => {
-  const { budget, evicted, open } = stage();
+test('full buffers evict the connections that have been idle longest, and no more than needed', () => {
+  const { budget, evicted, open } = createBudget();
   const [moving, stalled, later] = [open('moving'), open('stalled'), open('later')];
   for (const account of [moving, stalled, later]) account.chargeBuffer(6 * MB);
   moving.chargeBuffer(-1);
@@ -77,15 +80,15 @@ test('full buffers evict those whose bytes have not moved for longest, and no mo
   expect(budget.bufferBytes).toBe(15 * MB - 1);
 });
 
-test('a connection that holds little is not evicted, although all others have moved since', () => {
-  const { evicted, open } = stage();
+test('a connection that holds little is not evicted, even if it has been idle longest', () => {
+  const { evicted, open } = createBudget();
   open('small').chargeBuffer(CONNECTION_ALLOWANCE_BYTES);
   for (const name of ['a', 'b', 'c']) open(name).chargeBuffer(7 * MB);
   expect(evicted).toEqual(['a']);
 });
 
-test('beside crowded buffers, a connection that holds nothing keeps a large answer', () => {
-  const { open } = stage();
+test('a connection with an empty buffer may keep one large response while the buffers are nearly full', () => {
+  const { open } = createBudget();
   open('stalled').chargeBuffer(15 * MB);
   const quiet = open('quiet');
   expect(quiet.canKeep(MB)).toBe(true);
@@ -94,7 +97,7 @@ test('beside crowded buffers, a connection that holds nothing keeps a large answ
 });
 
 test('a closed account has given back everything, and its claims never start', () => {
-  const { budget, started, open } = stage();
+  const { budget, started, open } = createBudget();
   const a = open('a');
   a.charge(4 * MB);
   a.chargeBuffer(MB);
@@ -104,8 +107,8 @@ test('a closed account has given back everything, and its claims never start', (
   expect([budget.workBytes, budget.bufferBytes, started]).toEqual([0, 0, []]);
 });
 
-test('work that is aborted while it waits does not wait for its turn, and holds nothing after', async () => {
-  const { budget, open } = stage();
+test('work that is aborted while it waits ends at once, and leaves no bytes charged', async () => {
+  const { budget, open } = createBudget();
   const a = open('a');
   a.chargeBuffer(2 * MB);
   const signal = new Cancellation();
@@ -116,8 +119,8 @@ test('work that is aborted while it waits does not wait for its turn, and holds 
   expect(budget.workBytes).toBe(0);
 });
 
-test('a read whose result has no room is repeated in its turn', async () => {
-  const { open } = stage();
+test('a read whose result does not fit is repeated once there is room', async () => {
+  const { open } = createBudget();
   const a = open('a');
   let reads = 0;
   const read = () =>

@@ -18,11 +18,11 @@ function seenBy(errorsMs: readonly number[], index: number): number[] {
 }
 
 describe('a clock', () => {
-  test('alone is healthy', () => {
+  test('without peers is healthy', () => {
     expect(computeClockHealth([], MAX_DRIFT_MS)).toEqual({ offsetMs: 0, quarantined: false });
   });
 
-  test('of two that disagree is not blamed, since nobody knows which is wrong', () => {
+  test('that disagrees with its only peer is not quarantined, because either could be wrong', () => {
     fc.assert(
       fc.property(fc.integer(), (offset) => {
         expect(computeClockHealth([offset], MAX_DRIFT_MS)).toEqual({
@@ -128,7 +128,7 @@ describe('a clock', () => {
 });
 
 describe('the offset of an SDK', () => {
-  test('is 0 while it knows no node, the node where it knows one, the middle of two', () => {
+  test('is 0 without nodes, the offset of a single node, and the mean of two', () => {
     expect(medianOffset([])).toBe(0);
     expect(medianOffset([7])).toBe(7);
     expect(medianOffset([10, -4])).toBe(3);
@@ -146,7 +146,7 @@ describe('the offset of an SDK', () => {
 });
 
 test.each([2, 3, 4, 5, 6, 7, 8, 9])(
-  'of %i members, neither one clock nor a minority confirms a time',
+  'among %i members, neither one clock nor a minority confirms a time',
   (members) => {
     const ahead = Array<number>(Math.max(Math.floor((members - 1) / 2), 1)).fill(9_000);
     expect(findConfirmedTime(ahead, members)).toBe(-Infinity);

@@ -19,7 +19,7 @@ function overlap(a: number, b: number, replicas: number): boolean {
 }
 
 describe('levels', () => {
-  test('need this many of 1 to 5 replicas', () => {
+  test('need the documented number of 1 to 5 replicas', () => {
     const table = CONSISTENCY_LEVELS.map((level) => [
       level,
       [1, 2, 3, 4, 5].map((replicas) => neededReplicas(level, replicas)),

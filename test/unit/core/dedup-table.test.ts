@@ -61,7 +61,7 @@ test('a deduplication table returns the requests that were added, whatever their
   );
 });
 
-test('a request takes nine bytes where one client and three coordinators write a key twice a second', () => {
+test('a request takes about nine bytes if one client writes a key twice a second through three coordinators', () => {
   const coordinators = [3, 5, 8];
   const answered = Array.from({ length: MAX_DEDUP_ENTRIES }, (_, i) => {
     const wallMs = NOW_MS - (MAX_DEDUP_ENTRIES - i) * 450;
@@ -73,10 +73,12 @@ test('a request takes nine bytes where one client and three coordinators write a
     };
     return { id: at(wallMs), result: RESULT_CODES.applied, version };
   });
-  const named = 4;
-  const firstWall = 6;
+  const [headerBytes, entryBytes, writerIdBytes] = [18, 8, 8];
+  const writers = 1 + coordinators.length;
+  // The first entry is far from the floor, so its time takes 6 bytes instead of 2.
+  const firstEntryExtraBytes = 6 - 2;
   expect(dedupTableOf(answered).length).toBe(
-    18 + MAX_DEDUP_ENTRIES * 8 + firstWall - 2 + named * 8,
+    headerBytes + MAX_DEDUP_ENTRIES * entryBytes + firstEntryExtraBytes + writers * writerIdBytes,
   );
 });
 
@@ -184,19 +186,19 @@ test('a deduplication table sorts requests by id, drops the oldest, and never ta
   );
 });
 
-test('of requests in turn a deduplication table keeps the last of each client, and takes no earlier one for new', () => {
+test('a deduplication table keeps only the last serial request of each client, and treats earlier ones as forgotten', () => {
   const clients = fc.array(fc.nat(3), { maxLength: 3 * MAX_DEDUP_ENTRIES, size: 'max' });
   fc.assert(
     fc.property(clients, (given) => {
       let dedupTable = encodeDedupTable(FLOOR);
-      const inTurn = given.map((client, i) => ({ ...at(NOW_MS + i), writerLo: client }));
-      for (const id of inTurn) {
+      const serialIds = given.map((client, i) => ({ ...at(NOW_MS + i), writerLo: client }));
+      for (const id of serialIds) {
         expect(lookUpRequest(dedupTable, id, true).kind).toBe('new');
         const request = { id, result: RESULT_CODES.added | SERIAL_FLAG, version: id };
         dedupTable = recordRequest(dedupTable, request, NOW_MS);
       }
-      for (const [i, id] of inTurn.entries()) {
-        const isLast = inTurn.slice(i + 1).every(({ writerLo }) => writerLo !== id.writerLo);
+      for (const [i, id] of serialIds.entries()) {
+        const isLast = serialIds.slice(i + 1).every(({ writerLo }) => writerLo !== id.writerLo);
         const known = isLast
           ? { kind: 'recorded', result: RESULT_CODES.added, version: id }
           : { kind: 'forgotten' };
@@ -222,8 +224,8 @@ function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
 const overflowAfter = (writers: number) =>
   new DedupTableReader(crowded(encodeDedupTable(FLOOR), writers)).encodedWriterTables.length;
 
-describe('a key that is far busier than its table is long', () => {
-  test('knows the open requests of a silent writer, and that its others are new', () => {
+describe('a key with far more requests than its table holds', () => {
+  test('still knows the open requests of an idle writer, and treats its other ids as new', () => {
     const ids = Array.from({ length: MAX_DEDUP_ENTRIES }, (_, n) => idOf(1, NOW_MS - 500 + 2 * n));
     let table = encodeDedupTable(FLOOR);
     for (const id of ids) table = recordRequest(table, applied(id), NOW_MS, 0, 500);

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { ERROR_CODES, KvError, type ErrorCode } from '../../../src/core/errors.js';
 
 describe('an error', () => {
-  test('has advice for people with every code, in whole sentences', () => {
+  test('has advice in whole sentences for every code', () => {
     for (const code of Object.keys(ERROR_CODES) as ErrorCode[]) {
       const error = new KvError(code, 'it failed');
       expect(error.advice, code).toMatch(/^[A-Z].*\.$/);

@@ -35,16 +35,16 @@ import {
 import { keys, LAW, recordFields, versions } from './arbitraries.js';
 
 const KEY = Buffer.from('k');
-const moments = fc.integer({ min: 0, max: MAX_WALL_MS });
+const wallTimes = fc.integer({ min: 0, max: MAX_WALL_MS });
 
 describe('a record with an expiry', () => {
   const expiring = fc
-    .tuple(recordFields, moments)
+    .tuple(recordFields, wallTimes)
     .map(([fields, expiresAtMs]): RecordFields => ({ ...fields, expiresAtMs }));
 
   test('is a tombstone from the millisecond of its expiry on, and a record without an expiry never is', () => {
     fc.assert(
-      fc.property(keys, recordFields, moments, (key, fields, nowMs) => {
+      fc.property(keys, recordFields, wallTimes, (key, fields, nowMs) => {
         const record = encodeRecord(key, fields);
         const { expiresAtMs } = fields;
         expect(isExpired(record, nowMs)).toBe(
@@ -58,9 +58,9 @@ describe('a record with an expiry', () => {
     );
   });
 
-  test('has its expiry and the version that users see in its extended header, too', () => {
+  test('has its expiry, and the version that users see, in its extended header', () => {
     fc.assert(
-      fc.property(keys, recordFields, moments, (key, fields, nowMs) => {
+      fc.property(keys, recordFields, wallTimes, (key, fields, nowMs) => {
         const record = encodeRecord(key, fields);
         const extendedHeader = extendedHeaderOf(record);
         expect(extendedHeaderOf(extendedHeader)).toBe(extendedHeader);
@@ -78,7 +78,7 @@ describe('a record with an expiry', () => {
 
   test('wins or loses against other records by its version alone, whenever it expires', () => {
     fc.assert(
-      fc.property(recordFields, recordFields, moments, (a, b, expiresAtMs) => {
+      fc.property(recordFields, recordFields, wallTimes, (a, b, expiresAtMs) => {
         fc.pre(compareVersions(a.version, b.version) !== 0);
         const other = encodeRecord(KEY, b);
         const order = Math.sign(compareRecords(encodeRecord(KEY, a), other));
@@ -172,7 +172,7 @@ describe('an expiry tombstone', () => {
     );
   });
 
-  test('belongs to no snapshot in which its value is live', () => {
+  test('counts as a later change for every snapshot in which its value is live', () => {
     fc.assert(
       fc.property(pairs, ({ value, tombstone }) => {
         const expiresAtMs = expiryOf(value) as number;

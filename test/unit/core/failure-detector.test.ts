@@ -16,7 +16,7 @@ const roundTrips = fc.array(fc.double({ min: 0.1, max: 800, noNaN: true }), {
   maxLength: 32,
 });
 
-test('phi is 8 at the timeout', () => {
+test('phi, the suspicion level of an accrual failure detector, is 8 at the timeout', () => {
   fc.assert(
     fc.property(roundTrips, (measured) => {
       const detector = detectorOf(measured);

@@ -52,8 +52,9 @@ describe('a hash tree', () => {
       fc.property(fc.array(fc.tuple(segment, header), { maxLength: 40 }), (changes) => {
         const one = new HashTree();
         const other = new HashTree();
-        for (const [place, record] of changes) one.toggle(place, record);
-        for (const [place, record] of changes.toReversed()) other.toggle(place, record);
+        for (const [segmentIndex, record] of changes) one.toggle(segmentIndex, record);
+        for (const [segmentIndex, record] of changes.toReversed())
+          other.toggle(segmentIndex, record);
         const { whole, groups, segments } = levelsOf(one);
         expect(levelsOf(other)).toEqual({ whole, groups, segments });
         expect(xor(groups, 0, GROUPS)).toEqual(whole);
@@ -69,42 +70,50 @@ describe('a hash tree', () => {
 
   test('is empty after all its records were removed, and has the digest of a single record', () => {
     fc.assert(
-      fc.property(segment, header, header, (place, before, after) => {
+      fc.property(segment, header, header, (segmentIndex, before, after) => {
         const tree = new HashTree();
-        tree.toggle(place, before);
-        tree.toggle(place, before);
-        tree.toggle(place, after);
+        tree.toggle(segmentIndex, before);
+        tree.toggle(segmentIndex, before);
+        tree.toggle(segmentIndex, after);
         const { whole, segments } = levelsOf(tree);
         expect(whole).toEqual(after.subarray(0, TREE_DIGEST_BYTES));
-        expect(xor(segments, place, 1)).toEqual(whole);
+        expect(xor(segments, segmentIndex, 1)).toEqual(whole);
       }),
       { seed: 2, numRuns: 30 },
     );
   });
 
-  test('updates the levels above when a segment is replaced', () => {
+  test('updates the levels above when a segment is copied from another tree', () => {
     fc.assert(
-      fc.property(segment, header, header, segment, header, (place, before, after, far, other) => {
-        const [set, toggled] = [new HashTree(), new HashTree()];
-        for (const tree of [set, toggled]) tree.toggle(far, other);
-        set.toggle(place, before);
-        const kept = new HashTree();
-        if (far === place) kept.toggle(place, other);
-        kept.toggle(place, after);
-        const read = new HashTree();
-        const digest = new Uint8Array(TREE_DIGEST_BYTES);
-        kept.writeSegment(place, digest, 0);
-        read.readSegment(place, digest, 0);
-        expect(read.equalsSegment(place, kept)).toBe(true);
-        set.copySegment(place, read);
-        toggled.toggle(place, after);
-        expect(levelsOf(set)).toEqual(levelsOf(toggled));
-      }),
+      fc.property(
+        segment,
+        header,
+        header,
+        segment,
+        header,
+        (segmentIndex, before, after, otherSegment, other) => {
+          // `copied` has its segment replaced by a copy, and must end up equal to `toggled`.
+          const [copied, toggled] = [new HashTree(), new HashTree()];
+          for (const tree of [copied, toggled]) tree.toggle(otherSegment, other);
+          copied.toggle(segmentIndex, before);
+          const source = new HashTree();
+          if (otherSegment === segmentIndex) source.toggle(segmentIndex, other);
+          source.toggle(segmentIndex, after);
+          const decoded = new HashTree();
+          const digest = new Uint8Array(TREE_DIGEST_BYTES);
+          source.writeSegment(segmentIndex, digest, 0);
+          decoded.readSegment(segmentIndex, digest, 0);
+          expect(decoded.equalsSegment(segmentIndex, source)).toBe(true);
+          copied.copySegment(segmentIndex, decoded);
+          toggled.toggle(segmentIndex, after);
+          expect(levelsOf(copied)).toEqual(levelsOf(toggled));
+        },
+      ),
       { seed: 3, numRuns: 30 },
     );
   });
 
-  test('has room for keys in every segment of every partition, under 8 MB in all', () => {
+  test("takes under 8 MB for all partitions, and picks a key's segment by other hash bits than its partition", () => {
     expect(256 * new HashTree().sizeBytes).toBeLessThan(8_000_000);
     expect([0, 0xffffff, 0xff001fff].map(segmentOf)).toEqual([0, SEGMENTS - 1, 0]);
     expect(partitionOf(0xff002000 as KeyHash) === 255 && segmentOf(0xff002000) === 1).toBe(true);
@@ -118,13 +127,13 @@ describe('the digest of several partitions', () => {
     for (const partition of [3, 201]) addPartition(others, partition);
     const digests = Uint8Array.from({ length: 16 }, (_, i) => i);
     const swapped = Uint8Array.from([...digests.subarray(8), ...digests.subarray(0, 8)]);
-    const told = [
+    const combined = [
       combineDigests(some, digests),
       combineDigests(some, swapped),
       combineDigests(others, digests),
     ].map((digest) => Buffer.from(digest).toString('hex'));
-    expect(new Set(told).size).toBe(3);
+    expect(new Set(combined).size).toBe(3);
     // Nodes send this digest to each other, so every release must compute the same one.
-    expect(told[0]).toBe('d7ef9c89745a0b72');
+    expect(combined[0]).toBe('d7ef9c89745a0b72');
   });
 });

@@ -57,7 +57,7 @@ describe('the hashes', () => {
     );
   });
 
-  test('of 64 bits are those of the library wherever the last piece of a long input ends', async () => {
+  test('of 64 bits are those of the library wherever the last chunk of a long input ends', async () => {
     const library = await xxhash();
     const all = Uint8Array.from({ length: 2 ** 21 + 70 }, (_, at) => Math.imul(at, at) >>> 7);
     const out = Buffer.alloc(8);

@@ -83,9 +83,9 @@ describe('a hybrid clock', () => {
               writerHi: step.writerHi,
               writerLo: 0,
             };
-            const covered = compareVersions(seen, highest) <= 0;
-            expect(clock.observe(seen)).toBe(covered || step.aheadMs <= MAX_DRIFT_MS);
-            if (!covered && step.aheadMs <= MAX_DRIFT_MS) highest = seen;
+            const isAlreadyReached = compareVersions(seen, highest) <= 0;
+            expect(clock.observe(seen)).toBe(isAlreadyReached || step.aheadMs <= MAX_DRIFT_MS);
+            if (!isAlreadyReached && step.aheadMs <= MAX_DRIFT_MS) highest = seen;
           }
           expect(clock.latest).toEqual(highest);
         }

@@ -41,14 +41,17 @@ interface Step {
   readonly promised: Uint8Array;
 }
 
-const one: fc.Arbitrary<Step> = fc.record({
+const anyStep: fc.Arbitrary<Step> = fc.record({
   step: fc.constantFrom('promise', 'seal', 'commit', 'release'),
   horizon: fc.integer({ min: 1, max: 6 }).map(horizonAt),
   promised: fc.integer({ min: 1, max: 6 }).map(horizonAt),
 });
-const steps = fc.array(one, { maxLength: 30 });
+const steps = fc.array(anyStep, { maxLength: 30 });
 
-function take(state: HorizonState, { step, horizon, promised }: Step): HorizonState | undefined {
+function applyStep(
+  state: HorizonState,
+  { step, horizon, promised }: Step,
+): HorizonState | undefined {
   switch (step) {
     case 'promise':
       return promiseHorizon(state, horizon);
@@ -61,9 +64,9 @@ function take(state: HorizonState, { step, horizon, promised }: Step): HorizonSt
   }
 }
 
-/** Every state that can be reached by steps. */
+/** Arbitrary states that a sequence of steps can reach. */
 const states = steps.map((taken) =>
-  taken.reduce<HorizonState>((state, step) => take(state, step) ?? state, NO_HORIZONS),
+  taken.reduce<HorizonState>((state, step) => applyStep(state, step) ?? state, NO_HORIZONS),
 );
 
 test('horizons are promised, then sealed, then committed, and only a seal is ever released', () => {
@@ -71,7 +74,7 @@ test('horizons are promised, then sealed, then committed, and only a seal is eve
     fc.property(steps, (taken) => {
       let state: HorizonState = NO_HORIZONS;
       for (const step of taken) {
-        const next = take(state, step) ?? state;
+        const next = applyStep(state, step) ?? state;
         expect(compareHorizons(next.promised, next.sealed)).toBeGreaterThanOrEqual(0);
         expect(compareHorizons(next.sealed, next.committed)).toBeGreaterThanOrEqual(0);
         expect(compareHorizons(next.promised, state.promised)).toBeGreaterThanOrEqual(0);
@@ -88,8 +91,8 @@ test('horizons are promised, then sealed, then committed, and only a seal is eve
 
 test('a horizon is committed only after it was sealed, and no other is sealed while it is undecided', () => {
   fc.assert(
-    fc.property(states, one, (state, step) => {
-      const next = take(state, step) ?? state;
+    fc.property(states, anyStep, (state, step) => {
+      const next = applyStep(state, step) ?? state;
       if (next.committed !== state.committed) expect(next.committed).toEqual(state.sealed);
       if (next.sealed !== state.sealed && step.step === 'seal') {
         expect(isUndecided(state)).toBe(false);
@@ -138,20 +141,20 @@ test('horizons are read as they were written', () => {
   );
 });
 
-test('joined horizons do not depend on the order, and are a valid state', () => {
+test('merging two horizon states gives a valid state, in either order', () => {
   fc.assert(
     fc.property(states, states, (a, b) => {
-      const joined = mergeHorizons(a, b);
-      expect(mergeHorizons(b, a)).toEqual(joined);
-      expect(mergeHorizons(joined, a)).toEqual(joined);
-      expect(compareHorizons(joined.promised, joined.sealed)).toBeGreaterThanOrEqual(0);
-      expect(compareHorizons(joined.sealed, joined.committed)).toBeGreaterThanOrEqual(0);
+      const merged = mergeHorizons(a, b);
+      expect(mergeHorizons(b, a)).toEqual(merged);
+      expect(mergeHorizons(merged, a)).toEqual(merged);
+      expect(compareHorizons(merged.promised, merged.sealed)).toBeGreaterThanOrEqual(0);
+      expect(compareHorizons(merged.sealed, merged.committed)).toBeGreaterThanOrEqual(0);
     }),
     LAW,
   );
 });
 
-test('the absent horizon is below every version, and others compare as versions do', () => {
+test('NO_HORIZON is below every version, and other horizons compare as versions do', () => {
   expect(isAtOrBelow(recordAt(0), NO_HORIZON)).toBe(false);
   expect(compareHorizons(NO_HORIZON, horizonAt(1))).toBeLessThan(0);
   expect(compareHorizons(NO_HORIZON, NO_HORIZON)).toBe(0);
@@ -186,7 +189,7 @@ test('a horizon hides tombstones and records that expired before it, and no othe
 
 test('a copy below the seal is accepted only from a replica that has committed a horizon as high', () => {
   const state = { promised: horizonAt(6), sealed: horizonAt(5), committed: horizonAt(2) };
-  for (const [at, holders, refused] of [
+  for (const [at, sourceHorizonMs, refused] of [
     [5, 0, true],
     [5, 4, true],
     [5, 5, false],
@@ -194,6 +197,6 @@ test('a copy below the seal is accepted only from a replica that has committed a
     [1, 6, false],
     [6, 0, false],
   ] as const) {
-    expect(refusesCopy(state, recordAt(at), horizonAt(holders))).toBe(refused);
+    expect(refusesCopy(state, recordAt(at), horizonAt(sourceHorizonMs))).toBe(refused);
   }
 });

@@ -8,14 +8,14 @@ import {
 } from '../../../src/core/cluster/incarnation.js';
 
 const wallMs = fc.integer({ min: 0, max: 2 ** 47 });
-const chance = fc.uint8Array({
+const nonce = fc.uint8Array({
   minLength: INCARNATION_NONCE_BYTES,
   maxLength: INCARNATION_NONCE_BYTES,
 });
 
 test('a new incarnation is later than the one before it, even if the clock went back', () => {
   fc.assert(
-    fc.property(wallMs, chance, wallMs, chance, (firstMs, a, secondMs, b) => {
+    fc.property(wallMs, nonce, wallMs, nonce, (firstMs, a, secondMs, b) => {
       const first = nextIncarnation(undefined, firstMs, a);
       const second = nextIncarnation(first, secondMs, b);
       expect(second).toHaveLength(INCARNATION_BYTES);

@@ -16,7 +16,7 @@ const DEFECT = expect.objectContaining({ code: 'INTERNAL' }) as Error;
 
 const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 
-test('a deduplication table refuses more requests than it has room for', () => {
+test('encoding a deduplication table with too many entries fails an assertion', () => {
   const answered = Array.from({ length: MAX_DEDUP_ENTRIES + 1 }, (_, i) => ({
     id: at(i),
     result: RESULT_CODES.applied,
@@ -26,7 +26,7 @@ test('a deduplication table refuses more requests than it has room for', () => {
   expect(encodeDedupTable(ZERO_VERSION, answered.slice(1))).toBeInstanceOf(Uint8Array);
 });
 
-test('a round refuses a request whose id is not below its ballot', () => {
+test('deciding a request whose id is not below the ballot fails an assertion', () => {
   const change = { kind: 'write', next: { value: Buffer.from('v') } } as const;
   const prepared = { record: undefined, horizon: ZERO_VERSION, nowMs: 9, maxAcceptedWallMs: 509 };
   const request = { key: Buffer.from('k'), id: at(5), change };
@@ -34,7 +34,7 @@ test('a round refuses a request whose id is not below its ballot', () => {
   expect(decide(request, { ...prepared, ballot: at(6) }).kind).toBe('propose');
 });
 
-test('a scan refuses a page whose keys are out of order', () => {
+test('a scan fails with INTERNAL if a page has its keys out of order', () => {
   const entries = ['b', 'a'].map((name) => {
     const key = Buffer.from(name);
     const fields = { version: at(1), tombstone: false, value: key };
@@ -47,7 +47,7 @@ test('a scan refuses a page whose keys are out of order', () => {
   expect(merge(true).keys).toHaveLength(2);
 });
 
-test('a failed assertion does not claim that nothing has happened', () => {
+test('a failed assertion has the outcome unknown', () => {
   expect(() => invariant(false, 'wrong')).toThrow(
     expect.objectContaining({ code: 'INTERNAL', outcome: 'unknown' }) as Error,
   );

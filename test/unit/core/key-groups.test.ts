@@ -28,7 +28,7 @@ test('a reserved key is in no group', () => {
   expect(findGroup(reservedKey('{a}'))).toBeUndefined();
 });
 
-test('without key groups, braces mean nothing', () => {
+test('without key groups, braces do not affect the hash or the partition', () => {
   fc.assert(
     fc.property(keys, (key) => {
       expect(hashKey(key, false)).toBe(hash32(key));
@@ -49,7 +49,7 @@ test('a key is in the partition of its group, and keeps its own hash in the low 
   );
 });
 
-test('a name of any length, at any offset, is hashed like a key', () => {
+test("a group's name is hashed like a key, whatever its length and offset", () => {
   for (let length = 1; length < 70; length++) {
     const name = '0123456789'.repeat(7).slice(0, length);
     const key = `${'x'.repeat(length % 19)}{${name}}/rest`;
@@ -58,13 +58,13 @@ test('a name of any length, at any offset, is hashed like a key', () => {
 });
 
 test.each([
-  ['user/{42}/', 'user/{42}0', true],
-  ['user/{42}', 'user/{42~', true],
-  ['user/{42}', 'user/{42~\0', false],
-  ['user/{42}', 'user/{43}', false],
-  ['user/{42}', '', false],
-  ['user/{42', 'user/{43', false],
-])('the range from %j to %j is within a group: %s', (gte, lt, isWithin) => {
+  { gte: 'user/{42}/', lt: 'user/{42}0', isWithin: true },
+  { gte: 'user/{42}', lt: 'user/{42~', isWithin: true },
+  { gte: 'user/{42}', lt: 'user/{42~\0', isWithin: false },
+  { gte: 'user/{42}', lt: 'user/{43}', isWithin: false },
+  { gte: 'user/{42}', lt: '', isWithin: false },
+  { gte: 'user/{42', lt: 'user/{43', isWithin: false },
+])('the range from $gte to $lt is within one key group: $isWithin', ({ gte, lt, isWithin }) => {
   const range = { gte: Buffer.from(gte), lt: Buffer.from(lt) };
   expect(findRangePartition(range, true)).toBe(isWithin ? partitionWithGroups(gte) : undefined);
   expect(findRangePartition(range, false)).toBeUndefined();

@@ -1,3 +1,6 @@
+// The decision of a Paxos round, `decide`, over sequences of requests on one key. A request's id is
+// a version, and ballots begin at 1,001 ms.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { decodeExpectation, encodeExpectation } from '../../../src/core/paxos/expectation.js';
@@ -127,7 +130,7 @@ describe('a round of a key', () => {
     expect(register.run(at(4), write('b', { kind: 'absent' })).code).toBe(RESULT_CODES.applied);
   });
 
-  test('leases an expiring record only if no horizon within the lease can drop it', () => {
+  test('gives an expiring record a ballot lease only if no horizon within the lease can drop the record', () => {
     fc.assert(
       fc.property(fc.integer({ min: 1, max: 300 }), fc.nat(1_000), (ttlMs, laterMs) => {
         const register = new Register();
@@ -201,7 +204,7 @@ describe('a round of a key', () => {
     });
   });
 
-  test('does not place a plain write above a later one if clients may already have read it', () => {
+  test('does not place a plain write above a later write if clients may already have read it', () => {
     const nowMs = 1_000_000;
     const register = new Register();
     register.nowMs = 2 * nowMs;
@@ -229,7 +232,7 @@ describe('a round of a key', () => {
     });
   });
 
-  test('does not call a second attempt of a plain write lost to a value of a wrong clock', () => {
+  test('reports a retry of a plain write as forgotten, not as shadowed by a value from a faulty clock', () => {
     const nowMs = 1_000_000;
     const register = new Register();
     register.nowMs = 2 * nowMs;

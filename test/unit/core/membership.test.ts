@@ -22,26 +22,26 @@ function membership(ids: readonly string[] = IDS): Membership {
 const STATUSES: readonly MemberStatus[] = ['alive', 'suspect', 'dead'];
 
 /** Each generation of a node has one address, because a node announces both together. */
-const rumours: fc.Arbitrary<GossipUpdate> = fc
+const updates: fc.Arbitrary<GossipUpdate> = fc
   .record({
     nodeId: fc.constantFrom(...IDS),
     generation: fc.nat(5),
     status: fc.constantFrom(...STATUSES),
   })
-  .map((rumour) => ({ ...rumour, address: `${rumour.nodeId}:${rumour.generation}` }));
+  .map((update) => ({ ...update, address: `${update.nodeId}:${update.generation}` }));
 
 const isHeardOf = ({ generation }: GossipUpdate): boolean => generation > 0;
 const isThird = (id: string): boolean => id === 'n3';
 
 function take(members: Membership, list: readonly GossipUpdate[]): Membership {
-  for (const rumour of list) members.apply(rumour, 0);
+  for (const update of list) members.apply(update, 0);
   return members;
 }
 
-test('nodes that received the same rumours believe the same, in any order and with any repetition', () => {
+test('nodes that received the same updates agree, in any order and with any repetition', () => {
   fc.assert(
     fc.property(
-      fc.array(rumours, { maxLength: 30 }).chain((list) =>
+      fc.array(updates, { maxLength: 30 }).chain((list) =>
         fc.tuple(
           fc.constant(list),
           fc.shuffledSubarray([...list, ...list], {
@@ -61,7 +61,7 @@ test('nodes that received the same rumours believe the same, in any order and wi
   );
 });
 
-test('a node refutes every untrue rumour about itself with a higher generation, and no true one', () => {
+test('a node refutes every false update about itself with a higher generation, and no true one', () => {
   fc.assert(
     fc.property(
       fc.nat(200),
@@ -98,7 +98,7 @@ test('a refutation wins over suspicion and death, and is passed on', () => {
   expect(members.selectUpdates('n3')).toContainEqual(members.get('n2'));
 });
 
-test('a suspect is declared dead after its rounds, which start again after a sleep and do not count while it answers', () => {
+test('a suspected node is declared dead after its rounds, which restart after a pause and do not count while it answers', () => {
   const members = membership();
   const rounds = computeSuspicionRounds(IDS.length);
   members.suspect('n2', 0);
@@ -126,7 +126,7 @@ test('a message is bounded, names no member twice, starts with the sender, and t
   }
 });
 
-test('new rumours are passed on a bounded number of times, and all members are named in turn for ever', () => {
+test('new updates are passed on a bounded number of times, and afterwards the members take turns', () => {
   const members = membership();
   members.apply({ nodeId: 'n2', address: 'n2:1', generation: 3, status: 'alive' }, 0);
   for (let i = 0; i < 100; i++) members.selectUpdates('n3');
@@ -140,7 +140,7 @@ test('new rumours are passed on a bounded number of times, and all members are n
   expect(new Set(told.flat().map(({ nodeId }) => nodeId))).toEqual(new Set(IDS));
 });
 
-test('a receiver learns that a higher generation of it is known, so that it notices a start with a clock that went back', () => {
+test('a receiver is told if a higher generation of it is known, so that it notices a start with a clock that went back', () => {
   const members = membership();
   members.apply({ nodeId: 'n2', address: 'n2:1', generation: 9, status: 'alive' }, 0);
   for (let i = 0; i < 100; i++) members.selectUpdates('n3');
@@ -153,11 +153,11 @@ test.for([
   { nodeId: 'n2', address: 'x:1', generation: Number.MAX_VALUE, status: 'alive' },
   { nodeId: 'n1', address: 'x:1', generation: Number.NaN, status: 'dead' },
 ] as const)(
-  'a rumour about a stranger, or with an impossible generation, is ignored: $nodeId',
-  (rumour) => {
+  'an update about an unknown node, or with an impossible generation, is ignored ($nodeId)',
+  (update) => {
     const members = membership();
     const before = members.all;
-    expect(members.apply(rumour, 0)).toBe('stranger');
+    expect(members.apply(update, 0)).toBe('stranger');
     expect(members.all).toEqual(before);
   },
 );

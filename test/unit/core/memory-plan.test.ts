@@ -14,7 +14,7 @@ import {
 
 const MIB = 1024 * 1024;
 
-test('buffers, caches and indexes leave 148 MiB of every memory setting, and room for garbage', () => {
+test('a memory plan leaves 148 MiB, and room for garbage, beside its buffers, caches and indexes', () => {
   fc.assert(
     fc.property(fc.integer({ min: MIN_MEMORY_BYTES, max: MAX_MEMORY_BYTES }), (totalBytes) => {
       const plan = planMemory(totalBytes);
@@ -25,6 +25,8 @@ test('buffers, caches and indexes leave 148 MiB of every memory setting, and roo
         plan.changeBytes + plan.indexBytes,
       ];
       expect(Math.min(...parts)).toBeGreaterThanOrEqual(4 * MIB);
+      // A node's base memory is 156 MiB. It includes the first 8 MiB of the block cache, which
+      // leaves 148.
       const garbageBytes = Math.min(Math.floor((totalBytes - 156 * MIB) / 8), 128 * MIB);
       expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(
         148 * MIB + garbageBytes,
@@ -46,7 +48,8 @@ test('the budget that is recommended for a store holds its tables and indexes it
 });
 
 test('a default node on a machine with 3 GiB indexes at least the 12.3 million keys of release 0.9.0', () => {
-  // The tables of that many keys with values of 256 bytes take 85 MiB, and twice that in a backup.
+  // The tables of that many keys with values of 256 bytes take 85 MiB, and twice as much during a
+  // backup.
   const indexBytes = keyIndexBytes(planDefaultMemory(3_072 * MIB), 170 * MIB);
   expect(indexBytes / INDEX_BYTES_PER_KEY).toBeGreaterThan(12_330_000);
 });

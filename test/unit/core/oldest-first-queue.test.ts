@@ -5,11 +5,12 @@ import type { Waiter } from '../../../src/core/load/wait-queue.js';
 
 const SEED = 20_260_101;
 
-test('an overloaded queue refuses a call for its wait in that queue, not for an earlier one', () => {
+test('an overloaded queue refuses a call by how long it waited in this queue, not by when it started', () => {
   const queue = new OldestFirstQueue<Waiter>(0);
   const refused: string[] = [];
   const add = (name: string, startedMs: number, arrivedMs: number) =>
     queue.add({ startedMs, arrivedMs, deadlineMs: 5_000, refuse: () => void refused.push(name) });
+  // Overload the queue: in each interval, three calls arrive and only one ends.
   for (let nowMs = 0; nowMs <= 2_000; nowMs += 250) {
     for (let i = 0; i < 3; i++) add('later', 2_000, 2_000);
     queue.countEnd(true, nowMs);
@@ -20,7 +21,7 @@ test('an overloaded queue refuses a call for its wait in that queue, not for an 
   expect(refused).toEqual(['waited here']);
 });
 
-test('the first call is the oldest, and of equally old ones the first that was added', () => {
+test('the first call of a queue is the oldest, and among equally old calls the one that was added first', () => {
   const step = fc.record({ arrivedMs: fc.nat(20), deletes: fc.option(fc.nat(), { freq: 2 }) });
   const property = fc.property(fc.array(step, { maxLength: 60, size: 'max' }), (steps) => {
     const queue = new OldestFirstQueue<Waiter>(0);

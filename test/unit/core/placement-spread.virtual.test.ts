@@ -20,7 +20,7 @@ function fullestOf(size: number, cluster: number): number {
   return (Math.max(...counts) * size) / (PARTITIONS * REPLICAS);
 }
 
-test.each([9, 30, 100])('the manual says how much the fullest of %i nodes holds', (size) => {
+test.each([9, 30, 100])('the manual states how much the fullest of %i nodes holds', (size) => {
   const ratios = Array.from({ length: CLUSTERS }, (_, cluster) => fullestOf(size, cluster));
   ratios.sort((a, b) => a - b);
   const cells = [size, ratios[CLUSTERS / 2]?.toFixed(1), ratios.at(-1)?.toFixed(1)];

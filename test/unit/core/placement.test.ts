@@ -74,7 +74,7 @@ describe('a partition', () => {
     },
   );
 
-  test('is spread over zones as evenly as their members allow, the first replicas over most zones', () => {
+  test('is spread over zones as evenly as their members allow, with its first replicas in different zones', () => {
     fc.assert(
       fc.property(memberLists, replicationFactors, (members, factor) => {
         const placement = createPlacement(members, factor);
@@ -181,7 +181,7 @@ describe('placement', () => {
   });
 });
 
-test('the partitions of known keys are what they have always been', () => {
+test('the partitions of known keys match the golden file', () => {
   const texts = ['', 'a', 'b', 'user1', 'user2', 'city/NL/Utrecht', 'x'.repeat(4_096)];
   expectGolden(
     'partitions.txt',
@@ -193,7 +193,7 @@ test('the partitions of known keys are what they have always been', () => {
   );
 });
 
-test('the placement of a known member list is what it has always been', () => {
+test('the placement of a known member list matches the golden file', () => {
   const members = ['n1', 'n2', 'n3', 'n4', 'n5'].map((id, i) => member(id, `zone-${(i % 3) + 1}`));
   const placement = createPlacement(members, 3);
   expectGolden(

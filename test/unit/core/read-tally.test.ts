@@ -24,11 +24,11 @@ interface Case {
   readonly needed: number;
   readonly minVersion: number;
   /**
-   * `failures` says for each call in turn whether it fails. `turns` selects the pending call that
-   * is answered next.
+   * `failures` says for each answered call whether it fails. `answerOrder` selects the pending call
+   * that is answered next. After `hedgeAt` answers, the oldest pending call becomes overdue.
    */
   readonly failures: readonly boolean[];
-  readonly turns: readonly number[];
+  readonly answerOrder: readonly number[];
   readonly hedgeAt: number;
 }
 
@@ -38,7 +38,7 @@ const cases: fc.Arbitrary<Case> = fc.integer({ min: 1, max: 5 }).chain((replicas
     needed: fc.integer({ min: 1, max: replicas }),
     minVersion: fc.oneof(fc.constant(0), fc.integer({ min: 1, max: 6 })),
     failures: fc.array(fc.boolean(), { maxLength: 8 }),
-    turns: fc.array(fc.nat(9), { maxLength: 20 }),
+    answerOrder: fc.array(fc.nat(9), { maxLength: 20 }),
     hedgeAt: fc.integer({ min: -1, max: 4 }),
   }),
 );
@@ -52,7 +52,7 @@ interface Ran {
 }
 
 /** Simulates the replicas and the network until the tally has decided. */
-function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran {
+function run({ held, needed, minVersion, failures, answerOrder, hedgeAt }: Case): Ran {
   const disks = [...held];
   const order = [...disks.keys()];
   const min = minVersion === 0 ? NONE : encodeVersion({ ...ZERO_VERSION, wallMs: minVersion });
@@ -87,8 +87,8 @@ function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran 
         return { end: step.kind, record: tally.record, held: disks, failed };
     }
     expect(waiting.length, 'a read that is not decided waits for somebody').toBeGreaterThan(0);
-    const turn = (turns[answers] ?? 0) % waiting.length;
-    const { slot, what } = waiting.splice(turn, 1)[0] as (typeof waiting)[number];
+    const nextIndex = (answerOrder[answers] ?? 0) % waiting.length;
+    const { slot, what } = waiting.splice(nextIndex, 1)[0] as (typeof waiting)[number];
     const fails = failures[answers] === true;
     answers++;
     failed ||= fails;
@@ -125,7 +125,7 @@ function versionIn(record: Uint8Array | undefined): number {
     : ([1, 2, 3, 4, 5].find((v) => compareRecords(recordOf(v), record) === 0) as number);
 }
 
-test('an answer is no older than any version that every quorum of this size must find', () => {
+test('a read returns at least the newest version that every quorum of its size must find', () => {
   fc.assert(
     fc.property(cases, (given) => {
       const { end, record } = run(given);
@@ -144,7 +144,7 @@ test('an answer is no older than any version that every quorum of this size must
   );
 });
 
-test('an answer is on as many disks as the level needs before the client gets it', () => {
+test("a read's result is on as many disks as its level needs before it is returned", () => {
   fc.assert(
     fc.property(cases, (given) => {
       const { end, record, held } = run(given);
@@ -205,7 +205,7 @@ describe('a read that may not repair replicas', () => {
   const horizon = encodeVersion({ ...ZERO_VERSION, wallMs: 10 });
 
   test('treats a tombstone below the horizon as absence, but not a record that expired before it', () => {
-    const deleted = agreeing();
+    const deleted = startLinearizableRead();
     deleted.onAbsent(0, horizon);
     deleted.onFound(1, headerOf(recordOf(3)), undefined, undefined);
     expect(deleted.next().kind).toBe('respond');
@@ -215,7 +215,7 @@ describe('a read that may not repair replicas', () => {
       value: Buffer.from('v'),
       expiresAtMs: 8,
     });
-    const tally = agreeing();
+    const tally = startLinearizableRead();
     tally.onAbsent(0, horizon);
     tally.onFound(1, headerOf(expired), undefined, undefined);
     expect(tally.next()).toMatchObject({ kind: 'ask', slot: 2 });
@@ -223,8 +223,8 @@ describe('a read that may not repair replicas', () => {
     expect(tally.next().kind).toBe('differ');
   });
 
-  test('does not answer with a record if its only holder has forgotten writes since', () => {
-    const tally = agreeing();
+  test('does not return a record if its only holder has since lost data', () => {
+    const tally = startLinearizableRead();
     tally.onFound(0, headerOf(recordOf(2)), recordOf(2), undefined);
     tally.discard(0);
     tally.onFound(1, headerOf(recordOf(1)), undefined, undefined);
@@ -234,7 +234,8 @@ describe('a read that may not repair replicas', () => {
   });
 });
 
-function agreeing(): ReadTally {
+/** Returns the started tally of a LINEARIZABLE read, which needs two of three replicas to agree. */
+function startLinearizableRead(): ReadTally {
   const tally = new ReadTally(2, [0, 1, 2], NONE, true);
   tally.start();
   return tally;

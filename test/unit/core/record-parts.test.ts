@@ -1,3 +1,6 @@
+// Boundary cases of records, horizons, versions and the hybrid logical clock. The general
+// properties are in record.test.ts, horizon.test.ts, version.test.ts and hlc.test.ts.
+
 import { describe, expect, test } from 'vitest';
 import xxhash from 'xxhash-wasm';
 import { HybridClock } from '../../../src/core/clocks/hlc.js';
@@ -65,22 +68,28 @@ describe('a record', () => {
     { expiresAtMs: 99, changed: at(5), dedupTable, intent, leased: true },
   ];
 
-  test.each(FIELDS)('tells where its value begins (%#)', (fields) => {
-    const record = recordOf({ ...fields, value: Buffer.from('value') });
-    expect(record.subarray(valueOffsetOf(record))).toEqual(Buffer.from('value'));
-  });
+  test.each(FIELDS)(
+    'has its value at valueOffsetOf, whatever optional fields it has (case %#)',
+    (fields) => {
+      const record = recordOf({ ...fields, value: Buffer.from('value') });
+      expect(record.subarray(valueOffsetOf(record))).toEqual(Buffer.from('value'));
+    },
+  );
 
-  test.each(FIELDS)('is decoded with or without a value, but not if cut (%#)', (fields) => {
-    const value = Buffer.from('v');
-    expect(decodeRecord(recordOf({ ...fields, value }))).toMatchObject({ ...fields, value });
-    const record = recordOf(fields);
-    expect(decodeRecord(record)).toMatchObject({ ...fields, value: Buffer.of() });
-    expect(isIntact(hash32(KEY), record)).toBe(true);
-    const lengths = [...record.keys()];
-    expect(lengths.filter((length) => decodeRecord(record.subarray(0, length)))).toEqual([]);
-  });
+  test.each(FIELDS)(
+    'is decoded with or without a value, but not if it is truncated (case %#)',
+    (fields) => {
+      const value = Buffer.from('v');
+      expect(decodeRecord(recordOf({ ...fields, value }))).toMatchObject({ ...fields, value });
+      const record = recordOf(fields);
+      expect(decodeRecord(record)).toMatchObject({ ...fields, value: Buffer.of() });
+      expect(isIntact(hash32(KEY), record)).toBe(true);
+      const lengths = [...record.keys()];
+      expect(lengths.filter((length) => decodeRecord(record.subarray(0, length)))).toEqual([]);
+    },
+  );
 
-  test('is not decoded with a table that cannot be one', () => {
+  test('is not decoded if its deduplication table is malformed', () => {
     expect(decodeRecord(recordOf({ dedupTable: Buffer.of(1) }))).toBeUndefined();
   });
 
@@ -89,35 +98,50 @@ describe('a record', () => {
   });
 
   test.each([
-    [{}, 25, 10],
-    [{ expiresAtMs: 99 }, 31, 10],
-    [{ changed: at(5) }, 41, 5],
-    [{ expiresAtMs: 99, changed: at(5) }, 47, 5],
-  ])('with %j has an extended header of %i bytes', (fields, length, changedMs) => {
-    const extendedHeader = extendedHeaderOf(recordOf({ ...fields, value: intent }));
-    expect([extendedHeader.length, changedVersionOf(extendedHeader)]).toEqual([
-      length,
-      at(changedMs),
-    ]);
-    expect([
-      isExtendedHeader(extendedHeader),
-      isExtendedHeader(extendedHeader.subarray(0, -1)),
-    ]).toEqual([true, false]);
-  });
+    { fields: {}, length: 25, changedMs: 10 },
+    { fields: { expiresAtMs: 99 }, length: 31, changedMs: 10 },
+    { fields: { changed: at(5) }, length: 41, changedMs: 5 },
+    { fields: { expiresAtMs: 99, changed: at(5) }, length: 47, changedMs: 5 },
+  ])(
+    'with the fields $fields has an extended header of $length bytes',
+    ({ fields, length, changedMs }) => {
+      const extendedHeader = extendedHeaderOf(recordOf({ ...fields, value: intent }));
+      expect([extendedHeader.length, changedVersionOf(extendedHeader)]).toEqual([
+        length,
+        at(changedMs),
+      ]);
+      expect([
+        isExtendedHeader(extendedHeader),
+        isExtendedHeader(extendedHeader.subarray(0, -1)),
+      ]).toEqual([true, false]);
+    },
+  );
 
   test.each([
-    [{ expiresAtMs: 99 }, [true, false, false]],
-    [{ tombstone: true }, [true, false, true]],
-    [{ tombstone: true, intent }, [true, true, false]],
-    [{ changed: at(5) }, [false, false, false]],
-    [{ dedupTable }, [false, false, false]],
-    [{ leased: true }, [false, false, false]],
-  ])('tells by its header whether it is plain, has an intent, may go (%#)', (fields, facts) => {
+    ['expires is plain', { fields: { expiresAtMs: 99 }, facts: [true, false, false] }],
+    [
+      'is a tombstone is plain, and may be dropped',
+      { fields: { tombstone: true }, facts: [true, false, true] },
+    ],
+    [
+      'is a tombstone with an intent is plain, but may not be dropped',
+      { fields: { tombstone: true, intent }, facts: [true, true, false] },
+    ],
+    [
+      'has a last change is not plain',
+      { fields: { changed: at(5) }, facts: [false, false, false] },
+    ],
+    [
+      'has a deduplication table is not plain',
+      { fields: { dedupTable }, facts: [false, false, false] },
+    ],
+    ['is leased is not plain', { fields: { leased: true }, facts: [false, false, false] }],
+  ])('that %s', (_, { fields, facts }) => {
     const header = headerOf(recordOf(fields));
     expect([isPlainRecord(header), hasIntent(header), isDroppableTombstone(header)]).toEqual(facts);
   });
 
-  test('has the same header as its header, and as nothing shorter or different', () => {
+  test('matches its own header, but neither a truncated header nor that of another record', () => {
     const record = recordOf({ value: intent });
     const others = [headerOf(record), record.subarray(0, 24), recordOf()];
     expect(others.map((other) => haveSameHeader(record, other))).toEqual([true, false, false]);
@@ -125,7 +149,7 @@ describe('a record', () => {
     expect(formatDigest(record)).toBe(Buffer.from(record).toString('hex', 0, 8));
   });
 
-  test('wins at the same version as a tombstone, and else with an intent', () => {
+  test('wins a tie of versions if it is a tombstone, and otherwise if it has an intent', () => {
     for (const byte of [1, 2, 3, 4, 5, 6]) {
       const value = Buffer.of(byte);
       const version = at(byte);
@@ -137,12 +161,27 @@ describe('a record', () => {
   });
 
   test.each([
-    ['itself', { dedupTable }, { dedupTable }, true],
-    ['an older plain write', { version: at(11) }, {}, true],
-    ['an older proposal', { version: at(11) }, { dedupTable }, false],
-    ['an older write if it is a proposal', { version: at(11), dedupTable }, {}, false],
-    ['an older write if it covers an intent', { version: at(11), intent }, {}, false],
-  ])('that a replica keeps counts as %s: %j', (_, held, sent, counts) => {
+    [
+      'counts as storing the same record',
+      { held: { dedupTable }, sent: { dedupTable }, counts: true },
+    ],
+    [
+      'counts as storing an older plain write',
+      { held: { version: at(11) }, sent: {}, counts: true },
+    ],
+    [
+      'does not count as storing an older proposal',
+      { held: { version: at(11) }, sent: { dedupTable }, counts: false },
+    ],
+    [
+      'does not count as storing an older write if it is a proposal',
+      { held: { version: at(11), dedupTable }, sent: {}, counts: false },
+    ],
+    [
+      'does not count as storing an older write if it has an intent',
+      { held: { version: at(11), intent }, sent: {}, counts: false },
+    ],
+  ])('that a replica keeps %s', (_, { held, sent, counts }) => {
     expect(countsAsStored(recordOf(held), recordOf(sent))).toBe(counts);
   });
 });
@@ -151,19 +190,28 @@ describe('a horizon', () => {
   const horizon = encodeVersion(at(10));
 
   test.each([
-    [recordOf({ tombstone: true }), true],
-    [recordOf({ tombstone: true, intent }), false],
-    [recordOf({ expiresAtMs: 10 }), true],
-    [recordOf({ expiresAtMs: 11 }), false],
-    [headerOf(recordOf({ expiresAtMs: 10 })), false],
-  ])('hides no intent, and no record whose expiry it cannot see (%#)', (extendedHeader, hides) => {
-    expect([isHidden(extendedHeader, horizon), isHidden(extendedHeader, NO_HORIZON)]).toEqual([
-      hides,
-      false,
-    ]);
+    ['hides a tombstone', { record: recordOf({ tombstone: true }), hides: true }],
+    [
+      'does not hide a tombstone with an intent',
+      { record: recordOf({ tombstone: true, intent }), hides: false },
+    ],
+    [
+      'hides a record that has expired by then',
+      { record: recordOf({ expiresAtMs: 10 }), hides: true },
+    ],
+    [
+      'does not hide a record that expires later',
+      { record: recordOf({ expiresAtMs: 11 }), hides: false },
+    ],
+    [
+      'does not hide a bare header, which lacks the expiry time',
+      { record: headerOf(recordOf({ expiresAtMs: 10 })), hides: false },
+    ],
+  ])('%s', (_, { record, hides }) => {
+    expect([isHidden(record, horizon), isHidden(record, NO_HORIZON)]).toEqual([hides, false]);
   });
 
-  test('is the version of absence', () => {
+  test('decodes to the version that an absent key has', () => {
     expect([horizon, NO_HORIZON].map(horizonVersion)).toEqual([at(10), ZERO_VERSION]);
   });
 
@@ -173,7 +221,7 @@ describe('a horizon', () => {
     expect(inOrder).toEqual([true, true, false, false]);
   });
 
-  test('is written over whatever was there, and no further', () => {
+  test('state overwrites exactly its own 48 bytes', () => {
     const bytes = Buffer.alloc(50, 7);
     const state = { ...NO_HORIZONS, promised: horizon };
     writeHorizons(state, bytes, 1);
@@ -185,35 +233,61 @@ describe('a version', () => {
   const last = { wallMs: 9, logical: 0xffff, writerHi: 0xffff_ffff, writerLo: 0xffff_ffff };
 
   test.each([
-    [{ ...at(10), writerLo: 0xfe }, 1, { ...at(10), writerLo: 0xff }],
-    [last, 1, at(10)],
-    [{ ...last, writerLo: 0xffff_fe00 }, 515, { ...at(10), writerLo: 3 }],
-  ])('has neighbours across all its bytes (%#)', (low, steps, high) => {
+    [
+      'within its last byte',
+      { low: { ...at(10), writerLo: 0xfe }, steps: 1, high: { ...at(10), writerLo: 0xff } },
+    ],
+    ['with a carry through all its bytes', { low: last, steps: 1, high: at(10) }],
+    [
+      'by many steps with a carry',
+      { low: { ...last, writerLo: 0xffff_fe00 }, steps: 515, high: { ...at(10), writerLo: 3 } },
+    ],
+  ])('can be stepped up and down %s', (_, { low, steps, high }) => {
     expect(versionBelow(high, steps)).toEqual(low);
     expect(successorOf(versionBelow(high, 1))).toEqual(high);
     expect([higherVersion(low, high), higherVersion(high, low)]).toEqual([high, high]);
   });
 
-  test('holds every wall time up to the highest', () => {
+  test('can encode the highest wall time', () => {
     expect(readVersion(encodeVersion(at(MAX_WALL_MS)), 0)).toEqual(at(2 ** 48 - 1));
   });
 });
 
 test.each([
-  [10, 11, undefined],
-  [10, 10, 'expiresAtMs: is in the past, 0 ms before the stamp of the write'],
-  [10, 7, 'expiresAtMs: is in the past, 3 ms before the stamp of the write'],
-  [MAX_WALL_MS - 1, MAX_WALL_MS, undefined],
+  ['1 ms after the stamp is accepted', { stampMs: 10, expiresAtMs: 11, message: undefined }],
   [
-    MAX_WALL_MS,
-    MAX_WALL_MS + 1,
-    `expiresAtMs: 1 ms after the stamp of the write, the limit is ${MAX_TTL_MS}`,
+    'at the stamp is refused',
+    {
+      stampMs: 10,
+      expiresAtMs: 10,
+      message: 'expiresAtMs: is in the past, 0 ms before the stamp of the write',
+    },
   ],
-])('a write at %i that expires at %i is refused: %s', (stampMs, expiresAtMs, message) => {
+  [
+    'before the stamp is refused',
+    {
+      stampMs: 10,
+      expiresAtMs: 7,
+      message: 'expiresAtMs: is in the past, 3 ms before the stamp of the write',
+    },
+  ],
+  [
+    'at the highest wall time is accepted',
+    { stampMs: MAX_WALL_MS - 1, expiresAtMs: MAX_WALL_MS, message: undefined },
+  ],
+  [
+    'beyond the highest wall time is refused',
+    {
+      stampMs: MAX_WALL_MS,
+      expiresAtMs: MAX_WALL_MS + 1,
+      message: `expiresAtMs: 1 ms after the stamp of the write, the limit is ${MAX_TTL_MS}`,
+    },
+  ],
+])('an expiry %s', (_, { stampMs, expiresAtMs, message }) => {
   expect(checkExpiry(at(stampMs), expiresAtMs)?.message).toBe(message);
 });
 
-test('the hash of a key is that of the library at the edges of words and stripes', async () => {
+test('hash32 agrees with the xxHash library at the boundaries of words and 16-byte stripes', async () => {
   const library = await xxhash();
   for (const length of [3, 4, 15, 16, 17, 31, 32, 39]) {
     const bytes = Uint8Array.from({ length }, (_, i) => 255 - 5 * i);
@@ -222,9 +296,11 @@ test('the hash of a key is that of the library at the edges of words and stripes
 });
 
 describe('a clock', () => {
+  // The wall clock stands at 100. A clock issues stamps only up to its limit, which a node stores
+  // first.
   const options = { wallMs: () => 100, writer: { hi: 1, lo: 2 }, maxDriftMs: 50 };
 
-  test('that starts over has a new writer, and stamps only once it has a limit again', () => {
+  test('that is restarted uses its new writer id, and issues no stamp until it has a limit again', () => {
     const clock = new HybridClock({ ...options, after: at(900) });
     clock.restartAt(at(100), { hi: 3, lo: 4 });
     expect([clock.stamp(), clock.limitMs]).toEqual([undefined, 0]);
@@ -233,16 +309,19 @@ describe('a clock', () => {
   });
 
   test.each([
-    [0, 130, false],
-    [101, 130, true],
-    [140, 140, true],
-  ])('that has seen %i asks for the limit %i', (seenMs, limitMs, needsRaise) => {
-    const clock = new HybridClock({ ...options, limitMs: 110, after: ZERO_VERSION });
-    clock.observe(at(seenMs));
-    expect([clock.nextLimitMs(30), clock.needsRaise(10)]).toEqual([limitMs, needsRaise]);
-  });
+    { observedMs: 0, limitMs: 130, needsRaise: false },
+    { observedMs: 101, limitMs: 130, needsRaise: true },
+    { observedMs: 140, limitMs: 140, needsRaise: true },
+  ])(
+    'that has observed the time $observedMs asks for the limit $limitMs',
+    ({ observedMs, limitMs, needsRaise }) => {
+      const clock = new HybridClock({ ...options, limitMs: 110, after: ZERO_VERSION });
+      clock.observe(at(observedMs));
+      expect([clock.nextLimitMs(30), clock.needsRaise(10)]).toEqual([limitMs, needsRaise]);
+    },
+  );
 
-  test('observes up to its bound, and what it has already', () => {
+  test('observes versions up to maxDriftMs ahead, and any version that it has already reached', () => {
     const clock = new HybridClock({ ...options, after: ZERO_VERSION });
     expect([151, 150].map((ms) => clock.observe(at(ms)))).toEqual([false, true]);
     expect(new HybridClock({ ...options, after: at(900) }).observe(at(900))).toBe(true);

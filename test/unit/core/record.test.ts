@@ -96,7 +96,7 @@ describe('a record', () => {
     expect(decodeRecord(record)?.value).toEqual(value);
   });
 
-  test('fails its check after any flipped bit, any lost end and any added byte', () => {
+  test('fails its checksum after any flipped bit, truncation or added byte', () => {
     fc.assert(
       fc.property(recordFields, (fields) => {
         const record = encodeRecord(KEY, fields);
@@ -114,7 +114,7 @@ describe('a record', () => {
     );
   });
 
-  test('fails its check under another key', () => {
+  test('fails its checksum under another key', () => {
     fc.assert(
       fc.property(keys, keys, recordFields, (key, other, fields) => {
         fc.pre(Buffer.compare(key, other) !== 0);
@@ -125,7 +125,7 @@ describe('a record', () => {
   });
 });
 
-describe('bytes from anywhere', () => {
+describe('arbitrary bytes', () => {
   test('are decoded or refused, and never cause an exception', () => {
     fc.assert(
       fc.property(
@@ -220,7 +220,7 @@ describe('the merge rule', () => {
   });
 });
 
-test('the format of records on disk is what it has always been', () => {
+test('the format of records on disk matches the golden file', () => {
   const plain = { version: version(1_700_000_000_000), tombstone: false };
   const dedupTable = encodeDedupTable(version(1_600_000_000_000), [
     { id: version(1_650_000_000_000), result: 3, version: version(1_660_000_000_000) },

@@ -15,7 +15,7 @@ test('a retry budget saves up no more than its burst', () => {
   expect(withdrawAll(budget, 1e9)).toBe(RETRY_BURST);
 });
 
-test('once it is used up, it allows a share of the attempts, and a few retries a second', () => {
+test('a used-up retry budget allows a share of the attempts, and a fixed number of retries per second', () => {
   const budget = new RetryBudget();
   withdrawAll(budget, 0);
   for (let i = 0; i < 1_001; i++) budget.deposit();

@@ -27,7 +27,10 @@ import { decodeRecord, encodeRecord, type RecordFields } from '../../../src/core
 import { encodeVersion, ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { answeredIn } from './answered-in.js';
 
-// Times are in milliseconds from now, which is the start of a lease.
+// The rules by which a Paxos round decides one request. Each test gives `decide` the record that
+// the prepare found, and checks the result and the proposed record. Times are in milliseconds from
+// now, which is the start of a ballot lease. A clock may be 500 ms ahead, and a version beyond that
+// comes from a faulty clock.
 const NOW_MS = 10_000 * LEASE_MS;
 const KEY = Buffer.from('k');
 const { applied, added, lost, never } = RESULT_CODES;
@@ -41,10 +44,12 @@ const BALLOT = at(0, 7);
 const next = { value: Buffer.from('new') };
 const WRITE: LinearChange = { kind: 'write', next };
 
+/** Returns the record of a plain write of the value `old`. */
 function plain(version: Version, fields: Partial<RecordFields> = {}): Uint8Array {
   return encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('old'), ...fields });
 }
 
+/** Returns a record with the value `old` that a round has written. */
 function proposal(version: Version, fields: Partial<RecordFields> = {}): Uint8Array {
   return plain(version, { dedupTable: encodeDedupTable(ZERO_VERSION), ...fields });
 }
@@ -76,18 +81,18 @@ function decided(
 
 describe('a write', () => {
   test.each([
-    [undefined, BALLOT, undefined],
-    [at(-1, 7), at(-1, 7), at(-1, 7)],
-  ])(
-    'changes the key at the version that it is given, or the ballot',
-    (writeAt, version, changed) => {
-      const listed = [{ id: ID, result: applied, version }];
-      const result = { code: applied, version, changed, value: 'new', isChange: true, listed };
-      expect(decided(WRITE, undefined, {}, { writeAt })).toMatchObject(result);
-    },
-  );
+    ['the ballot by default', { writeAt: undefined, version: BALLOT, changed: undefined }],
+    [
+      'the version that it is given',
+      { writeAt: at(-1, 7), version: at(-1, 7), changed: at(-1, 7) },
+    ],
+  ])('changes the key at %s', (_, { writeAt, version, changed }) => {
+    const listed = [{ id: ID, result: applied, version }];
+    const result = { code: applied, version, changed, value: 'new', isChange: true, listed };
+    expect(decided(WRITE, undefined, {}, { writeAt })).toMatchObject(result);
+  });
 
-  test('is listed as serial if it is, after the plain write that it found', () => {
+  test('is recorded with its serial flag, after the plain write that it found', () => {
     expect(decided(WRITE, plain(at(-20)), { isSerial: true })).toMatchObject({
       listed: [
         { id: at(-20), result: applied, version: at(-20) },
@@ -97,32 +102,73 @@ describe('a write', () => {
   });
 
   test.each([
-    ['is listed', listing(ID, lost, at(-5)), { code: lost, version: at(-5) }],
-    ['is the last change', proposal(at(-1), { changed: ID }), { code: applied, version: ID }],
-  ])('that %s gets its answer again, and changes nothing', (_, record, result) => {
+    [
+      'is in the deduplication table',
+      { record: listing(ID, lost, at(-5)), result: { code: lost, version: at(-5) } },
+    ],
+    [
+      "is the key's last change",
+      { record: proposal(at(-1), { changed: ID }), result: { code: applied, version: ID } },
+    ],
+  ])('that %s gets its original result again, and changes nothing', (_, { record, result }) => {
     expect(decided(WRITE, record)).toMatchObject({ ...result, value: 'old', isChange: false });
   });
 
   test.each([
-    ['listed without an answer', listing(ID, UNKNOWN_RESULT, at(-5)), ZERO_VERSION],
-    ['at the horizon', undefined, ID],
-  ])('that is %s is forgotten', (_, record, horizon) => {
+    [
+      'it is listed without a result',
+      { record: listing(ID, UNKNOWN_RESULT, at(-5)), horizon: ZERO_VERSION },
+    ],
+    ['its id is at the horizon', { record: undefined, horizon: ID }],
+  ])('counts as forgotten if %s', (_, { record, horizon }) => {
     expect(decided(WRITE, record, {}, { horizon })).toEqual({ kind: 'forgotten', floor: horizon });
   });
 
   const old = at(-20);
-  test.each<[Expectation, Partial<RecordFields> | undefined, number]>([
-    [{ kind: 'absent' }, undefined, applied],
-    [{ kind: 'absent' }, { tombstone: true }, applied],
-    [{ kind: 'absent' }, { expiresAtMs: NOW_MS }, applied],
-    [{ kind: 'absent' }, { expiresAtMs: NOW_MS + 1 }, lost],
-    [{ kind: 'version', version: old }, {}, applied],
-    [{ kind: 'version', version: old }, { tombstone: true }, lost],
-    [{ kind: 'version', version: old }, { changed: at(-30) }, lost],
-    [{ kind: 'value', value: Buffer.from('old') }, {}, applied],
-    [{ kind: 'value', value: Buffer.from('other') }, {}, lost],
-    [{ kind: 'value', value: Buffer.of() }, undefined, lost],
-  ])('that expects %j of %j has the result %i', (expected, fields, code) => {
+  test.each<
+    [string, { expected: Expectation; fields: Partial<RecordFields> | undefined; code: number }]
+  >([
+    [
+      'absence is applied to a missing key',
+      { expected: { kind: 'absent' }, fields: undefined, code: applied },
+    ],
+    [
+      'absence is applied to a deleted key',
+      { expected: { kind: 'absent' }, fields: { tombstone: true }, code: applied },
+    ],
+    [
+      'absence is applied to an expired value',
+      { expected: { kind: 'absent' }, fields: { expiresAtMs: NOW_MS }, code: applied },
+    ],
+    [
+      'absence loses to a value that has yet to expire',
+      { expected: { kind: 'absent' }, fields: { expiresAtMs: NOW_MS + 1 }, code: lost },
+    ],
+    [
+      'a version is applied to the value with that version',
+      { expected: { kind: 'version', version: old }, fields: {}, code: applied },
+    ],
+    [
+      'a version loses to a tombstone with that version',
+      { expected: { kind: 'version', version: old }, fields: { tombstone: true }, code: lost },
+    ],
+    [
+      'a version loses if the last change has another version',
+      { expected: { kind: 'version', version: old }, fields: { changed: at(-30) }, code: lost },
+    ],
+    [
+      'a value is applied to that value',
+      { expected: { kind: 'value', value: Buffer.from('old') }, fields: {}, code: applied },
+    ],
+    [
+      'a value loses to another value',
+      { expected: { kind: 'value', value: Buffer.from('other') }, fields: {}, code: lost },
+    ],
+    [
+      'an empty value loses if the key is missing',
+      { expected: { kind: 'value', value: Buffer.of() }, fields: undefined, code: lost },
+    ],
+  ])('that expects %s', (_, { expected, fields, code }) => {
     const record = fields && proposal(old, fields);
     const version = code === applied ? BALLOT : fields && (fields.changed ?? old);
     expect(decided({ ...WRITE, expect: expected }, record)).toMatchObject({ code, version });
@@ -134,19 +180,42 @@ describe('a write below a floor that is ahead', () => {
   const later = [{ id: at(-5), result: applied, version: at(-4) }];
   const oldestMs = 1_000 - MAX_RETRY_AGE_MS;
 
-  test.each<[string, Partial<LinearRequest>, typeof later, boolean]>([
-    ['fresh', {}, later, true],
-    ['not fresh', { isFresh: false }, [], false],
-    ['young enough for all clocks', { id: at(oldestMs) }, [], true],
-    ['too old for a fast clock', { id: at(oldestMs - 1) }, [], false],
-    ['perhaps stored', { mayBeStored: true }, [], true],
-    ['perhaps stored and replaced', { mayBeStored: true }, later, false],
-    ['preempted under the same floor', { previousFloor: floor }, [], true],
-    ['preempted under a lower floor', { previousFloor: at(4_000) }, [], false],
-  ])('is let in only if it cannot apply twice: %s', (_, request, listed, isLetIn) => {
+  test.each<
+    [string, { request: Partial<LinearRequest>; listed: typeof later; isApplied: boolean }]
+  >([
+    ['is applied if it is fresh', { request: {}, listed: later, isApplied: true }],
+    [
+      'is forgotten if it is not fresh',
+      { request: { isFresh: false }, listed: [], isApplied: false },
+    ],
+    [
+      'is applied if its id is recent enough for all clocks',
+      { request: { id: at(oldestMs) }, listed: [], isApplied: true },
+    ],
+    [
+      'is forgotten if its id is too old for a fast clock',
+      { request: { id: at(oldestMs - 1) }, listed: [], isApplied: false },
+    ],
+    [
+      'is applied if it may be stored, and no later change is listed',
+      { request: { mayBeStored: true }, listed: [], isApplied: true },
+    ],
+    [
+      'is forgotten if it may have been stored and replaced',
+      { request: { mayBeStored: true }, listed: later, isApplied: false },
+    ],
+    [
+      'is applied if it was preempted under the same floor',
+      { request: { previousFloor: floor }, listed: [], isApplied: true },
+    ],
+    [
+      'is forgotten if it was preempted under a lower floor',
+      { request: { previousFloor: at(4_000) }, listed: [], isApplied: false },
+    ],
+  ])('%s', (_, { request, listed, isApplied }) => {
     const record = plain(at(-1), { dedupTable: encodeDedupTable(floor, listed) });
     expect(decided(WRITE, record, { isFresh: true, ...request })).toMatchObject(
-      isLetIn ? { code: applied, futureFloor: floor } : { kind: 'forgotten', floor },
+      isApplied ? { code: applied, futureFloor: floor } : { kind: 'forgotten', floor },
     );
   });
 });
@@ -160,21 +229,51 @@ describe('a plain write in a round', () => {
   };
 
   test.each([
-    ['finds nothing', undefined, applied, ID, 'new'],
-    ['finds an older change', proposal(at(-1), { changed: at(-11) }), applied, ID, 'new'],
-    ['finds a newer change', plain(at(-9)), lost, at(-9), 'old'],
-    ['finds one of a fast clock', proposal(at(500)), lost, at(500), 'old'],
-    ['finds one of a wrong clock', proposal(ahead), applied, BALLOT, 'new'],
-    ['was applied', listing(ID, applied, at(-5)), applied, at(-5), 'old'],
-    ['was replaced', listing(ID, applied, at(-5), at(-3)), lost, at(-3), 'old'],
-    ['was forgotten', listing(ID, UNKNOWN_RESULT, at(-20)), lost, at(-20), 'old'],
-    ['was asked about', listing(ID, never, at(-5), at(-20)), never, at(-5), 'old'],
-    ['was followed by another change', forgetting([at(-2)]), lost, ahead, 'old'],
-  ])('that %s', (_, record, code, version, value) => {
+    [
+      'is applied to a missing key',
+      { record: undefined, code: applied, version: ID, value: 'new' },
+    ],
+    [
+      'is applied over an older change',
+      { record: proposal(at(-1), { changed: at(-11) }), code: applied, version: ID, value: 'new' },
+    ],
+    [
+      'loses to a newer change',
+      { record: plain(at(-9)), code: lost, version: at(-9), value: 'old' },
+    ],
+    [
+      'loses to a change from a clock that is ahead within the limit',
+      { record: proposal(at(500)), code: lost, version: at(500), value: 'old' },
+    ],
+    [
+      'is applied at the ballot over a change from a faulty clock',
+      { record: proposal(ahead), code: applied, version: BALLOT, value: 'new' },
+    ],
+    [
+      'gets its original result if it was applied before',
+      { record: listing(ID, applied, at(-5)), code: applied, version: at(-5), value: 'old' },
+    ],
+    [
+      'loses if it was applied and has been replaced',
+      { record: listing(ID, applied, at(-5), at(-3)), code: lost, version: at(-3), value: 'old' },
+    ],
+    [
+      'loses if it is listed without a result',
+      { record: listing(ID, UNKNOWN_RESULT, at(-20)), code: lost, version: at(-20), value: 'old' },
+    ],
+    [
+      'is never applied after an outcome query has ruled it out',
+      { record: listing(ID, never, at(-5), at(-20)), code: never, version: at(-5), value: 'old' },
+    ],
+    [
+      'loses to a change from a faulty clock if a later request is listed',
+      { record: forgetting([at(-2)]), code: lost, version: ahead, value: 'old' },
+    ],
+  ])('%s', (_, { record, code, version, value }) => {
     expect(decided(PLAIN, record)).toMatchObject({ code, version, value });
   });
 
-  test('that cannot be placed loses only if it is fresh, and a record can say so', () => {
+  test('whose id is forgotten loses if it is fresh and the key has a record, and is otherwise refused', () => {
     expect(decided(PLAIN, forgetting([]), { isFresh: true })).toMatchObject({ code: lost });
     expect(decided(PLAIN, forgetting([]))).toEqual({ kind: 'forgotten', floor: at(-5) });
     const horizon = ID;
@@ -183,14 +282,39 @@ describe('a plain write in a round', () => {
 });
 
 test.each([
-  ['an addition', listing(ID, added, withSum(at(-5), 3)), applied, at(-5, 0), [added]],
-  ['a write', listing(ID, lost, at(-5)), lost, at(-5), [lost]],
-  ['a new request', undefined, never, undefined, [never]],
-  ['a forgotten one', plain(at(-5)), UNKNOWN_RESULT, undefined, [UNKNOWN_RESULT, applied]],
-])('the outcome of %s is told, and stays listed', (_, record, code, version, results) => {
-  const listed = results.map((result) => ({ result }));
-  expect(decided({ kind: 'outcome' }, record)).toMatchObject({ code, version, listed });
-});
+  [
+    'an addition reports it as applied',
+    {
+      record: listing(ID, added, withSum(at(-5), 3)),
+      code: applied,
+      version: at(-5, 0),
+      results: [added],
+    },
+  ],
+  [
+    'a failed compare-and-set reports it as lost',
+    { record: listing(ID, lost, at(-5)), code: lost, version: at(-5), results: [lost] },
+  ],
+  [
+    'a new request rules it out',
+    { record: undefined, code: never, version: undefined, results: [never] },
+  ],
+  [
+    'a forgotten request reports an unknown result',
+    {
+      record: plain(at(-5)),
+      code: UNKNOWN_RESULT,
+      version: undefined,
+      results: [UNKNOWN_RESULT, applied],
+    },
+  ],
+])(
+  'an outcome query for %s, and the request stays listed',
+  (_, { record, code, version, results }) => {
+    const listed = results.map((result) => ({ result }));
+    expect(decided({ kind: 'outcome' }, record)).toMatchObject({ code, version, listed });
+  },
+);
 
 const counter = (text: string) =>
   proposal(at(-20), { value: Buffer.from(text), expiresAtMs: NOW_MS + 9 });
@@ -198,14 +322,17 @@ const counter = (text: string) =>
 describe('an addition', () => {
   const ADD: LinearChange = { kind: 'add', delta: 5 };
 
-  test('begins at 0, and keeps the expiry', () => {
+  test('starts a missing counter at 0, and keeps the expiry of an existing one', () => {
     expect(decided(ADD)).toMatchObject({ code: added, version: withSum(BALLOT, 5), value: '5' });
     expect(decided(ADD, counter('-7'))).toMatchObject({ value: '-2', expiresAtMs: NOW_MS + 9 });
   });
 
-  test.each(['x', `${Number.MAX_SAFE_INTEGER - 4}`])('to %s loses', (value) => {
-    expect(decided(ADD, counter(value))).toMatchObject({ code: lost, value });
-  });
+  test.each(['x', `${Number.MAX_SAFE_INTEGER - 4}`])(
+    'to the value %s fails, because the sum would not be a safe integer',
+    (value) => {
+      expect(decided(ADD, counter(value))).toMatchObject({ code: lost, value });
+    },
+  );
 
   test.each([0, -1, 2 ** 32 + 5, -(2 ** 40) - 3, Number.MAX_SAFE_INTEGER])(
     'stores the sum %i in place of a writer id',
@@ -215,7 +342,7 @@ describe('an addition', () => {
     },
   );
 
-  test.each(['', '1.5', '1e3', ' 1', `${2 ** 53}`])('takes "%s" for no counter', (text) => {
+  test.each(['', '1.5', '1e3', ' 1', `${2 ** 53}`])('does not accept "%s" as a counter', (text) => {
     expect(decodeCount(Buffer.from(text))).toBeUndefined();
   });
 });
@@ -225,39 +352,94 @@ const expiring = (ms: number): LinearChange => ({
   next: { ...next, expiresAtMs: NOW_MS + ms },
 });
 
-describe('a lease', () => {
+describe('a ballot lease', () => {
   const own = proposal(at(-20, 7));
 
-  test.each<[string, LinearChange, Uint8Array | undefined, Partial<PreparedState>, boolean]>([
-    ['after a round of the same writer', WRITE, own, {}, true],
-    ['for a new key', WRITE, undefined, {}, false],
-    ['after a plain write', WRITE, plain(at(-20, 7)), {}, false],
-    ['after another writer', WRITE, proposal(at(-20, 8)), {}, false],
-    ['after a similar writer', WRITE, proposal(at(-20, 7, 1)), {}, false],
-    ['for a tombstone', { kind: 'write', next: {} }, own, {}, false],
-    ['for a value that outlives it', expiring(LEASE_MS), own, {}, true],
-    ['for one that may not', expiring(LEASE_MS - 1), own, {}, false],
-    ['for a ballot ahead of the clock', WRITE, own, { ballot: at(1, 7) }, false],
-    ['later in a round that has one', WRITE, proposal(BALLOT, { leased: true }), {}, true],
-    ['later in a round that has none', WRITE, proposal(BALLOT), {}, false],
-  ])('is taken only where it is safe and useful: %s', (_, change, record, prepared, leased) => {
+  test.each<
+    [
+      string,
+      {
+        change: LinearChange;
+        record: Uint8Array | undefined;
+        prepared: Partial<PreparedState>;
+        leased: boolean;
+      },
+    ]
+  >([
+    [
+      'is taken after a round of the same writer',
+      { change: WRITE, record: own, prepared: {}, leased: true },
+    ],
+    [
+      'is not taken for a new key',
+      { change: WRITE, record: undefined, prepared: {}, leased: false },
+    ],
+    [
+      'is not taken after a plain write',
+      { change: WRITE, record: plain(at(-20, 7)), prepared: {}, leased: false },
+    ],
+    [
+      'is not taken after a round of another writer',
+      { change: WRITE, record: proposal(at(-20, 8)), prepared: {}, leased: false },
+    ],
+    [
+      'is not taken after a writer whose id differs only in its upper half',
+      { change: WRITE, record: proposal(at(-20, 7, 1)), prepared: {}, leased: false },
+    ],
+    [
+      'is not taken for a tombstone',
+      { change: { kind: 'write', next: {} }, record: own, prepared: {}, leased: false },
+    ],
+    [
+      'is taken for a value that outlives it',
+      { change: expiring(LEASE_MS), record: own, prepared: {}, leased: true },
+    ],
+    [
+      'is not taken for a value that may expire during it',
+      { change: expiring(LEASE_MS - 1), record: own, prepared: {}, leased: false },
+    ],
+    [
+      'is not taken for a ballot ahead of the clock',
+      { change: WRITE, record: own, prepared: { ballot: at(1, 7) }, leased: false },
+    ],
+    [
+      'is kept by a later request of the same round',
+      { change: WRITE, record: proposal(BALLOT, { leased: true }), prepared: {}, leased: true },
+    ],
+    [
+      'is not taken by a later request of a round without one',
+      { change: WRITE, record: proposal(BALLOT), prepared: {}, leased: false },
+    ],
+  ])('%s', (_, { change, record, prepared, leased }) => {
     expect(decided(change, record, {}, prepared)).toMatchObject({ leased });
   });
 
   const held = proposal(at(2, 7), { leased: true });
 
   test.each([
-    [held, at(LEASE_MS - 1, 8), true],
-    [held, at(3, 7, 2 ** 24), true],
-    [held, at(LEASE_MS, 8), false],
-    [held, at(3, 7), false],
-    [proposal(at(2, 7)), at(3, 8), false],
-  ])('refuses the ballots of other writers until it ends (%#)', (record, ballot, isRefused) => {
+    [
+      "refuses another writer's ballot before it ends",
+      { record: held, ballot: at(LEASE_MS - 1, 8), isRefused: true },
+    ],
+    [
+      'refuses a writer whose id differs only in its upper half',
+      { record: held, ballot: at(3, 7, 2 ** 24), isRefused: true },
+    ],
+    [
+      "allows another writer's ballot after it ends",
+      { record: held, ballot: at(LEASE_MS, 8), isRefused: false },
+    ],
+    ['allows a ballot of its own writer', { record: held, ballot: at(3, 7), isRefused: false }],
+    [
+      'refuses nothing if the record has none',
+      { record: proposal(at(2, 7)), ballot: at(3, 8), isRefused: false },
+    ],
+  ])('%s', (_, { record, ballot, isRefused }) => {
     expect(leaseRefusesBallot(record, encodeVersion(ballot))).toBe(isRefused);
     expect(leaseRefuses(record, proposal(ballot))).toBe(isRefused);
   });
 
-  test('refuses plain writes of its own writer too', () => {
+  test('also refuses plain writes of its own writer', () => {
     expect(leaseRefuses(held, plain(at(3, 7)))).toBe(true);
     const last = { ...at(LEASE_MS - 1, 0xffff_ffff, 0xffff_ffff), logical: 0xffff };
     expect(encodeLastLeasedBallot(held)).toEqual(encodeVersion(last));
@@ -265,27 +447,30 @@ describe('a lease', () => {
 });
 
 test.each([
-  ['{"holder":"a1","ttlMs":1500}', true, 1_500],
-  ['{"holder":"a', true, 0],
-  ['{"holder":"', false, 0],
-  ['{"owner":"a1","ttlMs":1500}', false, 0],
-])('%s is a lock: %s, with a time to live of %i', (text, isLock, ttlMs) => {
-  const value = Buffer.from(text);
-  expect([isLockValue(value), parseLockTtl(value), parseLockTtl(undefined)]).toEqual([
-    isLock,
-    ttlMs,
-    0,
-  ]);
-});
+  { text: '{"holder":"a1","ttlMs":1500}', isLock: true, ttlMs: 1_500 },
+  { text: '{"holder":"a', isLock: true, ttlMs: 0 },
+  { text: '{"holder":"', isLock: false, ttlMs: 0 },
+  { text: '{"owner":"a1","ttlMs":1500}', isLock: false, ttlMs: 0 },
+])(
+  'the value $text is a lock: $isLock, and has a time to live of $ttlMs ms',
+  ({ text, isLock, ttlMs }) => {
+    const value = Buffer.from(text);
+    expect([isLockValue(value), parseLockTtl(value), parseLockTtl(undefined)]).toEqual([
+      isLock,
+      ttlMs,
+      0,
+    ]);
+  },
+);
 
 test.each([[[1, 0]], [[3, 0]], [[4]], [[4, ...encodeVersion(ID)]]])(
-  '%j is no expectation',
+  'the bytes %j do not decode as the condition of a compare-and-set',
   (bytes) => {
     expect(decodeExpectation(Uint8Array.from(bytes))).toBeUndefined();
   },
 );
 
-test('the id of a transaction says that it is one', () => {
+test('the request id of a transaction has the suffix -tx', () => {
   const id = { key: Buffer.from('a b'), version: ID, isCommit: true };
   expect(formatRequestId(id)).toMatch(/9-tx@a%20b$/);
   expect(parseRequestId(formatRequestId(id))).toEqual(id);

@@ -10,6 +10,10 @@ import {
 } from '../../../src/core/scans/scan-cover.js';
 import { countSlots } from '../../../src/core/quorums/slots.js';
 
+/**
+ * A cluster to scan. `needed` replicas of each partition must be read. `down` and `self`, the
+ * coordinator, are member indexes, and `self` is -1 if the coordinator is not a member.
+ */
 interface Setting {
   readonly nodes: number;
   readonly replicas: number;
@@ -47,7 +51,7 @@ function coverOf(setting: Setting): {
   return { cover: coverPartitions(reachable, needed, rank, self, false), reachable };
 }
 
-test('a cover holds every partition exactly as often as the level asks, on nodes that have it', () => {
+test('a cover reads each partition from exactly as many of its replicas as the level needs', () => {
   fc.assert(
     fc.property(settings, (setting) => {
       const { cover, reachable } = coverOf(setting);
@@ -56,19 +60,19 @@ test('a cover holds every partition exactly as often as the level asks, on nodes
         return;
       }
       const wrong = reachable.flatMap((list, partition) => {
-        const places = [...cover.parts.keys()];
-        const holders = places.filter((place) =>
-          hasPartition((cover.parts[place] as CoverPart).partitions, partition),
+        const partIndexes = [...cover.parts.keys()];
+        const holders = partIndexes.filter((partIndex) =>
+          hasPartition((cover.parts[partIndex] as CoverPart).partitions, partition),
         );
-        const providers = places.filter((place) =>
-          hasPartition((cover.parts[place] as CoverPart).fullRecordPartitions, partition),
+        const providers = partIndexes.filter((partIndex) =>
+          hasPartition((cover.parts[partIndex] as CoverPart).fullRecordPartitions, partition),
         );
         const assigned = cover.assigned[partition] as readonly number[];
         const isRight =
           holders.length === setting.needed &&
           assigned.length === holders.length &&
-          holders.every((place) => assigned.includes(place)) &&
-          holders.every((place) => list.includes(cover.parts[place]?.member ?? -1)) &&
+          holders.every((partIndex) => assigned.includes(partIndex)) &&
+          holders.every((partIndex) => list.includes(cover.parts[partIndex]?.member ?? -1)) &&
           providers.length === 1 &&
           providers[0] === assigned[0];
         return isRight ? [] : [partition];
@@ -82,7 +86,11 @@ test('a cover holds every partition exactly as often as the level asks, on nodes
 });
 
 /** The size of the smallest set of nodes that covers all partitions, found by trying all sets. */
-function fewest(reachable: readonly (readonly number[])[], needed: number, nodes: number): number {
+function findSmallestCoverSize(
+  reachable: readonly (readonly number[])[],
+  needed: number,
+  nodes: number,
+): number {
   let best = Infinity;
   for (let chosen = 0; chosen < 2 ** nodes; chosen++) {
     const size = countSlots(chosen);
@@ -100,7 +108,7 @@ test('a cover has at most one node more than the smallest possible one, in clust
       if (setting.nodes > 7) return;
       const { cover, reachable } = coverOf({ ...setting, self: -1 });
       if (cover.kind === 'uncovered') return;
-      const smallest = fewest(reachable, setting.needed, setting.nodes);
+      const smallest = findSmallestCoverSize(reachable, setting.needed, setting.nodes);
       expect(cover.parts.length).toBeLessThanOrEqual(smallest + 1);
     }),
     { seed: 10, numRuns: 60 },

@@ -9,17 +9,27 @@ import { ZERO_VERSION } from '../../../src/core/records/version.js';
 const KEYS = ['a', 'b', 'c', 'd'].map((name) => Buffer.from(name));
 
 /**
- * The version that the node holds of each key: 0 for none, -1 for an unreadable record. `looked`
- * is how many keys it has scanned.
+ * An arbitrary node. `versions` has the version that it holds of each key: 0 for none, and -1 for
+ * an unreadable record. `scannedKeys` is how many keys it has scanned. Most values repeat, so that
+ * nodes often agree.
  */
 const node = fc.record({
-  held: fc.array(fc.constantFrom(1, 1, 1, 1, 1, 1, 0, -1, 2), { minLength: 4, maxLength: 4 }),
-  looked: fc.constantFrom(2, 4, 4, 4),
+  versions: fc.array(fc.constantFrom(1, 1, 1, 1, 1, 1, 0, -1, 2), { minLength: 4, maxLength: 4 }),
+  scannedKeys: fc.constantFrom(2, 4, 4, 4),
 });
 
-function pageOf({ held, looked }: { held: readonly number[]; looked: number }): MergePage {
-  const seen = KEYS.slice(0, looked).map((key, i) => ({ key, version: held[i] as number }));
-  const last = KEYS[looked - 1] as Uint8Array;
+function pageOf({
+  versions,
+  scannedKeys,
+}: {
+  versions: readonly number[];
+  scannedKeys: number;
+}): MergePage {
+  const seen = KEYS.slice(0, scannedKeys).map((key, i) => ({
+    key,
+    version: versions[i] as number,
+  }));
+  const last = KEYS[scannedKeys - 1] as Uint8Array;
   return {
     entries: seen
       .filter(({ version }) => version > 0)
@@ -30,7 +40,7 @@ function pageOf({ held, looked }: { held: readonly number[]; looked: number }): 
       }),
     corrupt: seen.filter(({ version }) => version === -1).map(({ key }) => key),
     checked: true,
-    ...(looked === KEYS.length ? {} : { scannedTo: last }),
+    ...(scannedKeys === KEYS.length ? {} : { scannedTo: last }),
   };
 }
 
@@ -80,10 +90,11 @@ test('digests match a page exactly when merging all the pages would give that sa
     ),
     { seed: 23, numRuns: 300 },
   );
+  // The test would prove little if the pages rarely agreed.
   expect(agreements).toBeGreaterThan(50);
 });
 
 test('a page without a digest matches no other page', () => {
-  const page = pageOf({ held: [1, 1, 1, 1], looked: 4 });
+  const page = pageOf({ versions: [1, 1, 1, 1], scannedKeys: 4 });
   expect(matchesDigests(page, [page])).toBe(false);
 });

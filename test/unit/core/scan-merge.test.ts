@@ -24,14 +24,14 @@ interface Node {
   /** The version that the node holds of each key: 0 for none, -1 for an unreadable record. */
   readonly held: readonly number[];
   /** How many keys the node has scanned. All of them if this exceeds their number. */
-  readonly looked: number;
+  readonly scannedKeys: number;
 }
 
 const scans = fc.record({
   nodes: fc.array(
     fc.record({
       held: fc.array(fc.integer({ min: -1, max: 4 }), { minLength: 12, maxLength: 12 }),
-      looked: fc.integer({ min: 1, max: 16 }),
+      scannedKeys: fc.integer({ min: 1, max: 16 }),
     }),
     { minLength: 1, maxLength: 4 },
   ),
@@ -40,56 +40,61 @@ const scans = fc.record({
   wholeRecords: fc.boolean(),
 });
 
-/** The nodes that answer for a partition. They differ from one partition to the next. */
+/**
+ * Returns, for each partition, the nodes that serve it. They differ from one partition to the next.
+ */
 function assignedOf(nodes: number, copies: number): number[][] {
   return Array.from({ length: PARTITIONS }, (_, partition) =>
     Array.from({ length: Math.min(copies, nodes) }, (_unused, i) => (partition + i) % nodes),
   );
 }
 
+/** Returns the page that `node`, whose index is `nodeIndex`, sends for its partitions. */
 function pageOf(
   node: Node,
-  place: number,
+  nodeIndex: number,
   assigned: readonly (readonly number[])[],
   reverse: boolean,
   wholeRecords: boolean,
 ): MergePage {
   const keys = reverse ? KEYS.toReversed() : KEYS;
-  const seen = keys.slice(0, node.looked);
+  const seen = keys.slice(0, node.scannedKeys);
   const entries: { key: Uint8Array; record: Uint8Array }[] = [];
   const corrupt: Uint8Array[] = [];
   for (const key of seen) {
     const answering = assigned[partitionOf(hashKey(key, false))] ?? [];
     const version = node.held[KEYS.indexOf(key)] as number;
-    if (!answering.includes(place) || version === 0) continue;
+    if (!answering.includes(nodeIndex) || version === 0) continue;
     const record = recordOf(key, version);
     if (version === -1) corrupt.push(key);
     else {
-      const whole = wholeRecords && answering[0] === place;
+      const whole = wholeRecords && answering[0] === nodeIndex;
       entries.push({ key, record: whole ? record : headerOf(record) });
     }
   }
   const last = seen.at(-1);
-  return node.looked < keys.length && last !== undefined
-    ? { entries, corrupt, checked: place === 0, scannedTo: last }
-    : { entries, corrupt, checked: place === 0 };
+  return node.scannedKeys < keys.length && last !== undefined
+    ? { entries, corrupt, checked: nodeIndex === 0, scannedTo: last }
+    : { entries, corrupt, checked: nodeIndex === 0 };
 }
 
 test('a merge agrees with a simple reference, key by key, as far as all nodes have scanned', () => {
   fc.assert(
     fc.property(scans, ({ nodes, copies, reverse, wholeRecords }) => {
       const assigned = assignedOf(nodes.length, copies);
-      const pages = nodes.map((node, place) =>
-        pageOf(node, place, assigned, reverse, wholeRecords),
+      const pages = nodes.map((node, nodeIndex) =>
+        pageOf(node, nodeIndex, assigned, reverse, wholeRecords),
       );
       const merged = mergePages(pages, assigned, reverse, wholeRecords, false);
 
       const keys = reverse ? KEYS.toReversed() : KEYS;
-      const least = Math.min(...nodes.map(({ looked }) => looked));
+      const least = Math.min(...nodes.map(({ scannedKeys }) => scannedKeys));
       expect(merged.scannedTo).toEqual(least < keys.length ? keys[least - 1] : undefined);
       const expected = keys.slice(0, least).flatMap((key) => {
         const answering = assigned[partitionOf(hashKey(key, false))] as number[];
-        const versions = answering.map((place) => nodes[place]?.held[KEYS.indexOf(key)] as number);
+        const versions = answering.map(
+          (nodeIndex) => nodes[nodeIndex]?.held[KEYS.indexOf(key)] as number,
+        );
         if (versions.every((version) => version === 0)) return [];
         const newest = Math.max(...versions);
         return [
@@ -102,7 +107,7 @@ test('a merge agrees with a simple reference, key by key, as far as all nodes ha
           },
         ];
       });
-      const told = merged.keys.map(({ key, newest, isFullRecord, agreed, corrupt }) => ({
+      const actual = merged.keys.map(({ key, newest, isFullRecord, agreed, corrupt }) => ({
         key: Buffer.from(key).toString(),
         newest:
           newest === undefined
@@ -112,7 +117,7 @@ test('a merge agrees with a simple reference, key by key, as far as all nodes ha
         agreed,
         corrupt,
       }));
-      expect(told).toEqual(expected);
+      expect(actual).toEqual(expected);
       for (const { key, newest, isFullRecord } of merged.keys) {
         if (isFullRecord && newest !== undefined) {
           expect([1, 2, 3, 4].some((v) => compareKeys(recordOf(key, v), newest) === 0)).toBe(true);
@@ -138,7 +143,7 @@ test('a whole record whose checksum fails counts as a key that the node cannot r
   expect(keys).toMatchObject([{ newest: undefined, agreed: false, corrupt: true }]);
 });
 
-test('answers of a node for partitions that it was not asked for are ignored', () => {
+test('entries of partitions that a node was not asked for are ignored', () => {
   const key = KEYS[0] as Uint8Array;
   const assigned = Array.from({ length: PARTITIONS }, () => [0]);
   const stray = { entries: [{ key, record: recordOf(key, 4) }], corrupt: [key], checked: true };

@@ -23,7 +23,7 @@ interface Voter {
   readonly known: number[];
 }
 
-/** A ballot under way. Its proposer counts only answers from one incarnation of each voter. */
+/** A ballot in progress. Its proposer counts only answers from one incarnation of each voter. */
 interface Round {
   readonly ballot: string;
   /** The answers to the present phase. */
@@ -35,7 +35,11 @@ interface Round {
   identity: string;
 }
 
-/** The next event, its member and its ballot. */
+/**
+ * An event, with its member and its ballot. `ask` delivers the ballot's current message to the
+ * member, `forget` erases the member's disk, and `take over` lets the member copy the votes of
+ * others.
+ */
 type Step = readonly [
   what: 'propose' | 'ask' | 'forget' | 'take over',
   member: number,
@@ -151,11 +155,12 @@ test('a cluster never decides on two identities, whichever members propose, forg
     }),
     { seed: 1, numRuns: 12_000 },
   );
+  // The test would prove little if few runs reached a decision.
   expect(decisions).toBeGreaterThan(500);
 });
 
 test('a new ballot is above the promised one', () => {
-  const chance = Buffer.alloc(8, 1);
-  expect(ballotAbove('', chance)).toBe('000000010101010101010101');
-  expect(ballotAbove('000000ffffffffffffffffff', chance)).toBe('000001000101010101010101');
+  const nonce = Buffer.alloc(8, 1);
+  expect(ballotAbove('', nonce)).toBe('000000010101010101010101');
+  expect(ballotAbove('000000ffffffffffffffffff', nonce)).toBe('000001000101010101010101');
 });

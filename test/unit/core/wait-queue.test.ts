@@ -4,8 +4,8 @@ import { WaitQueue, type Waiter } from '../../../src/core/load/wait-queue.js';
 
 const TIMEOUT_MS = 5_000;
 
-/** A queue with a backlog, which serves one call in each millisecond. */
-class Served {
+/** A queue that starts with a backlog of 100 calls, and serves one call in each millisecond. */
+class ServedQueue {
   readonly #queue = new WaitQueue<Waiter>(0);
   #nowMs = 0;
 
@@ -13,7 +13,7 @@ class Served {
     for (let n = 0; n < 100; n++) this.#add();
   }
 
-  /** Returns how many calls were rejected at once. */
+  /** Offers `perMs` calls in each millisecond, and returns how many were rejected on arrival. */
   offer(perMs: number, durationMs: number): number {
     const queue = this.#queue;
     let rejected = 0;
@@ -37,11 +37,13 @@ class Served {
 }
 
 test.each([0, 200_000])(
-  'after %i healthy ms, a queue rejects its excess within 2 s',
+  'after %i ms without overload, a queue starts to reject its excess calls within 2 s',
   (healthyMs) => {
-    const queue = new Served();
+    const queue = new ServedQueue();
     expect(queue.offer(1, healthyMs)).toBe(0);
     queue.offer(5, 2_000);
+    // Of five calls per millisecond, the queue can serve one. It must reject nearly all of the
+    // other four.
     expect(queue.offer(5, 4 * QUEUE_INTERVAL_MS) / (4 * QUEUE_INTERVAL_MS)).toBeCloseTo(3.9, 1);
   },
 );

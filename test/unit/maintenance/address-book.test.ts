@@ -1,3 +1,6 @@
+// Where n1 looks for the other members after it has moved, and whom it trusts. A node at a new
+// address may run on a copy of another cluster's data folder, and must not disturb that cluster.
+
 import { expect, test } from 'vitest';
 import type { GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
@@ -13,7 +16,7 @@ const NEW = { n1: 'new-1:7101', n2: 'new-2:7101', n3: 'new-3:7101' };
 
 const membersAt = (addresses: Addresses) =>
   Object.entries(addresses).map(([id, address]) => ({ id, address, zone: 'default' }));
-const rumoursOf = (addresses: Addresses): GossipUpdate[] =>
+const updatesOf = (addresses: Addresses): GossipUpdate[] =>
   membersAt(addresses).map(({ id, address }) => ({
     nodeId: id,
     address,
@@ -21,7 +24,10 @@ const rumoursOf = (addresses: Addresses): GossipUpdate[] =>
     status: 'alive',
   }));
 
-/** The folder of n1, with the old addresses in its member list. Returns what starts n1 on it. */
+/**
+ * Creates a data folder for n1, whose member list has the old addresses. Returns a function that
+ * starts n1 on that folder, with the addresses that its settings give.
+ */
 function folder(
   onSave?: () => void,
 ): (
@@ -55,7 +61,7 @@ function folder(
   };
 }
 
-test('a changed setting wins over the folder, and one that is only stale does not', async () => {
+test('an address that has changed in the settings overrides the stored one, and an unchanged setting does not', async () => {
   const start = folder();
   (await start(OLD)).recordMove('n2', NEW.n2);
   const book = await start({ ...OLD, n3: NEW.n3 });
@@ -66,18 +72,18 @@ test('a node with only new addresses ignores seeds that know only the old ones, 
   const start = folder();
   await start(OLD);
   for (const book of [await start(NEW), await start(NEW)]) {
-    expect(book.whyDistrusted(OLD.n2, rumoursOf(OLD))).toContain('may be a copy');
-    expect(book.whyDistrusted(OLD.n2, rumoursOf({ ...OLD, n3: NEW.n3 }))).toBeUndefined();
+    expect(book.whyDistrusted(OLD.n2, updatesOf(OLD))).toContain('may be a copy');
+    expect(book.whyDistrusted(OLD.n2, updatesOf({ ...OLD, n3: NEW.n3 }))).toBeUndefined();
   }
 });
 
-test('a node that has only seeds believes them, also after it has found another one that has moved', async () => {
+test('a node that has only seeds trusts them, even after it has found a member that has moved', async () => {
   const start = folder();
   await start({}, OLD.n1);
   const book = await start({}, NEW.n1);
   expect(book.addressOf('n3')).toBe(NO_ADDRESS);
   book.recordMove('n2', NEW.n2);
-  expect(book.whyDistrusted(OLD.n3, rumoursOf(OLD))).toBeUndefined();
+  expect(book.whyDistrusted(OLD.n3, updatesOf(OLD))).toBeUndefined();
 });
 
 test('a node that listens elsewhere withholds its unchanged address until a member accepts it', async () => {
@@ -90,25 +96,28 @@ test('a node that listens elsewhere withholds its unchanged address until a memb
   expect(Object.keys(OLD).filter((id) => restarted.isAcceptedBy(id))).toEqual(['n1', 'n2']);
 });
 
-/** A folder whose node has worked with its cluster, and had only these seeds. */
-async function usedFolder(seeds: string[]) {
+/**
+ * Creates the folder of a node that its cluster has accepted, and whose settings had only these
+ * seeds.
+ */
+async function createUsedFolder(seeds: string[]) {
   const start = folder();
   (await start({}, OLD.n1, seeds)).recordAcceptance('n2');
   return start;
 }
 
-const rumourOfSelf = (status: GossipUpdate['status'], generation: number): GossipUpdate[] => [
+const updateAboutSelf = (status: GossipUpdate['status'], generation: number): GossipUpdate[] => [
   { nodeId: 'n1', address: OLD.n1, status, generation },
 ];
 
 test.each([
-  ['no seeds', [], [OLD.n2, OLD.n3]],
-  ['a member as its seed', [OLD.n2], [OLD.n3]],
-  ['an alias as its seed', ['seed:7101'], [OLD.n2, OLD.n3]],
+  ['no seeds', { seeds: [], asked: [OLD.n2, OLD.n3] }],
+  ['a member as its seed', { seeds: [OLD.n2], asked: [OLD.n3] }],
+  ['an alias as its seed', { seeds: ['seed:7101'], asked: [OLD.n2, OLD.n3] }],
 ])(
   'a moved node with %s asks the former addresses, also after a restart',
-  async (_, seeds, asked) => {
-    const start = await usedFolder(seeds);
+  async (_, { seeds, asked }) => {
+    const start = await createUsedFolder(seeds);
     for (let starts = 0; starts < 2; starts++) {
       const book = await start({}, NEW.n1, seeds);
       expect(book.fallbackSeeds).toEqual(asked);
@@ -117,18 +126,25 @@ test.each([
   },
 );
 
-test('a moved node believes only a former member that has seen it go down', async () => {
-  const book = await (await usedFolder([]))({ n1: NEW.n1 }, NEW.n1, []);
-  expect(book.whyDistrusted(OLD.n2, rumourOfSelf('dead', 5))).toBeUndefined();
-  expect(book.whyDistrusted(OLD.n2, rumourOfSelf('alive', 5))).toContain('may be a copy');
-  expect(book.whyDistrusted(OLD.n2, rumourOfSelf('dead', 0))).toContain('may be a copy');
+test('a moved node trusts a former member only if that member has seen it go down', async () => {
+  const book = await (await createUsedFolder([]))({ n1: NEW.n1 }, NEW.n1, []);
+  expect(book.whyDistrusted(OLD.n2, updateAboutSelf('dead', 5))).toBeUndefined();
+  expect(book.whyDistrusted(OLD.n2, updateAboutSelf('alive', 5))).toContain('may be a copy');
+  expect(book.whyDistrusted(OLD.n2, updateAboutSelf('dead', 0))).toContain('may be a copy');
 });
 
 test.each([
-  ['seeds', {}, [NEW.n2], `--seeds ${OLD.n2},${OLD.n3} `],
-  ['members', { n2: NEW.n2 }, [], `--members n1=${NEW.n1},n2=${OLD.n2},n3=${OLD.n3} `],
-])('a copy with new %s never asks the original', async (_, given, seeds, setting) => {
-  const start = await usedFolder([]);
+  ['seeds', { given: {}, seeds: [NEW.n2], setting: `--seeds ${OLD.n2},${OLD.n3} ` }],
+  [
+    'members',
+    {
+      given: { n2: NEW.n2 },
+      seeds: [],
+      setting: `--members n1=${NEW.n1},n2=${OLD.n2},n3=${OLD.n3} `,
+    },
+  ],
+])('a clone with new %s never asks the original cluster', async (_, { given, seeds, setting }) => {
+  const start = await createUsedFolder([]);
   for (let starts = 0; starts < 2; starts++) {
     const book = await start(given, NEW.n1, seeds);
     expect(book.fallbackSeeds).toEqual([]);
@@ -139,7 +155,7 @@ test.each([
 test.each(['trusted', 'damaged'] as const)(
   'a %s folder at a new address never asks the former addresses',
   async (condition) => {
-    const start = await usedFolder([]);
+    const start = await createUsedFolder([]);
     await start({}, NEW.n1, []);
     expect((await start({}, NEW.n1, [], condition)).fallbackSeeds).toEqual([]);
     expect((await start({}, NEW.n1, [], 'intact')).fallbackSeeds).toEqual([]);
@@ -147,16 +163,16 @@ test.each(['trusted', 'damaged'] as const)(
 );
 
 test('a copy that another copy has accepted forgets the original, and ignores its late answer', async () => {
-  const start = await usedFolder([]);
+  const start = await createUsedFolder([]);
   const book = await start({}, NEW.n1, []);
   book.recordMove('n2', NEW.n2);
   book.recordAcceptance('n2');
-  expect(book.whyDistrusted(OLD.n3, rumourOfSelf('dead', 5))).toBeDefined();
+  expect(book.whyDistrusted(OLD.n3, updateAboutSelf('dead', 5))).toBeDefined();
   expect(book.whyCutOff()).toBeUndefined();
   expect((await start({}, NEW.n1, [])).fallbackSeeds).toEqual([]);
 });
 
-test('a list gives the addresses of new members, unless it has this node elsewhere', async () => {
+test('a member list supplies the addresses of new members, unless it lists this node at another address', async () => {
   const findN4 = async (listed: Addresses) => {
     const book = await folder()(OLD);
     book.applyLayout(

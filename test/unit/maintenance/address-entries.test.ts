@@ -1,3 +1,7 @@
+// Which address n1 uses for its peer n2 at startup. Each case combines what n1's folder has stored,
+// whether n1 has moved, and the address that its settings give for n2. The addresses are named
+// after their source, and src/maintenance/members/address-entries.ts explains the flags.
+
 import { expect, test } from 'vitest';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { buildStartEntries } from '../../../src/maintenance/members/address-entries.js';
@@ -7,7 +11,7 @@ const NODES = [member('n1', 'home'), member('n2', 'listed')];
 const SELF = { listed: 'home', address: 'home', listensAt: 'home' };
 const PEER = { listed: 'listed', address: 'stored', given: 'old' };
 
-/** What n1 has stored. */
+/** The entries that n1's folder has stored, by the name of the scenario. */
 const FOLDERS = {
   empty: {},
   '0.4.0': { n2: { listed: 'listed', address: 'stored' } },
@@ -16,36 +20,91 @@ const FOLDERS = {
   unaccepted: { n1: SELF, n2: { ...PEER, isUnconfirmed: true, formerAddress: 'former' } },
   apart: { n1: { ...SELF, isApart: true }, n2: PEER },
 };
-const PLACES = {
+/** How n1's own address and listening address differ from the stored ones. */
+const MOVES = {
   stays: { address: 'home', listensAt: 'home' },
   moves: { address: 'away', listensAt: 'away' },
   rebinds: { address: 'home', listensAt: 'away' },
 };
 
 test.each([
-  ['empty', 'stays', undefined, 'listed', ''],
-  ['empty', 'stays', 'listed', 'listed', 'apart'],
-  ['0.4.0', 'stays', 'new', 'stored', 'apart'],
-  ['0.4.0', 'rebinds', undefined, 'stored', ''],
-  ['0.4.0', 'moves', 'new', 'new', 'unconfirmed, was stored, apart'],
-  ['outdated 0.4.0', 'stays', undefined, 'listed', ''],
-  ['accepted', 'stays', undefined, 'stored', ''],
-  ['accepted', 'stays', 'old', 'stored', ''],
-  ['accepted', 'stays', 'new', 'new', 'replaces stored'],
-  ['accepted', 'moves', undefined, NO_ADDRESS, 'unconfirmed, was stored'],
-  ['accepted', 'moves', 'old', 'stored', 'unconfirmed, was stored'],
-  ['accepted', 'moves', 'new', 'new', 'unconfirmed, was stored, apart'],
-  ['accepted', 'rebinds', 'old', 'stored', 'unconfirmed, was stored, self unconfirmed'],
-  ['unaccepted', 'stays', 'old', 'stored', 'unconfirmed, was former'],
-  ['unaccepted', 'stays', 'new', 'new', 'unconfirmed, was former, apart'],
-  ['unaccepted', 'moves', undefined, NO_ADDRESS, 'unconfirmed, was former'],
-  ['apart', 'stays', 'old', 'stored', 'apart'],
-  ['apart', 'moves', 'old', 'stored', 'unconfirmed, was stored'],
+  { folder: 'empty', move: 'stays', given: undefined, address: 'listed', flags: '' },
+  { folder: 'empty', move: 'stays', given: 'listed', address: 'listed', flags: 'apart' },
+  { folder: '0.4.0', move: 'stays', given: 'new', address: 'stored', flags: 'apart' },
+  { folder: '0.4.0', move: 'rebinds', given: undefined, address: 'stored', flags: '' },
+  {
+    folder: '0.4.0',
+    move: 'moves',
+    given: 'new',
+    address: 'new',
+    flags: 'unconfirmed, was stored, apart',
+  },
+  { folder: 'outdated 0.4.0', move: 'stays', given: undefined, address: 'listed', flags: '' },
+  { folder: 'accepted', move: 'stays', given: undefined, address: 'stored', flags: '' },
+  { folder: 'accepted', move: 'stays', given: 'old', address: 'stored', flags: '' },
+  { folder: 'accepted', move: 'stays', given: 'new', address: 'new', flags: 'replaces stored' },
+  {
+    folder: 'accepted',
+    move: 'moves',
+    given: undefined,
+    address: NO_ADDRESS,
+    flags: 'unconfirmed, was stored',
+  },
+  {
+    folder: 'accepted',
+    move: 'moves',
+    given: 'old',
+    address: 'stored',
+    flags: 'unconfirmed, was stored',
+  },
+  {
+    folder: 'accepted',
+    move: 'moves',
+    given: 'new',
+    address: 'new',
+    flags: 'unconfirmed, was stored, apart',
+  },
+  {
+    folder: 'accepted',
+    move: 'rebinds',
+    given: 'old',
+    address: 'stored',
+    flags: 'unconfirmed, was stored, self unconfirmed',
+  },
+  {
+    folder: 'unaccepted',
+    move: 'stays',
+    given: 'old',
+    address: 'stored',
+    flags: 'unconfirmed, was former',
+  },
+  {
+    folder: 'unaccepted',
+    move: 'stays',
+    given: 'new',
+    address: 'new',
+    flags: 'unconfirmed, was former, apart',
+  },
+  {
+    folder: 'unaccepted',
+    move: 'moves',
+    given: undefined,
+    address: NO_ADDRESS,
+    flags: 'unconfirmed, was former',
+  },
+  { folder: 'apart', move: 'stays', given: 'old', address: 'stored', flags: 'apart' },
+  {
+    folder: 'apart',
+    move: 'moves',
+    given: 'old',
+    address: 'stored',
+    flags: 'unconfirmed, was stored',
+  },
 ] as const)(
-  'on the folder "%s", a node that %s and is given %s looks for its peer at %s',
-  (folder, place, given, address, marks) => {
+  'with the folder $folder, a node that $move and is given $given looks for its peer at $address',
+  ({ folder, move, given, address, flags }) => {
     const json = JSON.stringify(Object.entries(FOLDERS[folder]));
-    const settings = { node: 'n1', ...PLACES[place], given: given ? [member('n2', given)] : [] };
+    const settings = { node: 'n1', ...MOVES[move], given: given ? [member('n2', given)] : [] };
     const { self, peers, replacedAddresses } = buildStartEntries(json, NODES, settings, false);
     const peer = peers.get('n2');
     const found = [
@@ -55,7 +114,7 @@ test.each([
       self.isApart && 'apart',
       self.isUnconfirmed && 'self unconfirmed',
     ];
-    expect([peer?.address, found.filter(Boolean).join(', ')]).toEqual([address, marks]);
+    expect([peer?.address, found.filter(Boolean).join(', ')]).toEqual([address, flags]);
 
     const afterDataLoss = buildStartEntries(json, NODES, settings, true).peers.get('n2');
     expect(afterDataLoss).toEqual({ ...peer, formerAddress: undefined });

@@ -106,7 +106,7 @@ describe('the result of a comparison', () => {
   });
 
   test.each(['busy', 'stopped'] as const)(
-    '"%s" restores the status from before its progress',
+    '"%s" restores the status that the peer had before the comparison',
     async (end) => {
       const { antiEntropy, exchange, time } = createScripted();
       const before = antiEntropy.peers;
@@ -121,7 +121,7 @@ describe('the result of a comparison', () => {
     },
   );
 
-  test('reaches watches only if whole digests left no difference', async () => {
+  test('is passed on to watches only if full digests were compared and no difference remains', async () => {
     const { repair, changes, exchange } = createScripted();
     await repair({});
     changes.watchedEpoch = {};
@@ -155,18 +155,22 @@ describe('the order of comparisons', () => {
     ['busy', 'n2 n2'],
     ['late', 'n2 n2'],
     ['failed', 'n2'],
-  ] as const)('shortly after the result "%s" is %s', async (end, compared) => {
-    const { antiEntropy, time, exchange, listCompared } = createScripted(['n2', 'n3']);
-    exchange.mockResolvedValueOnce({ ...EQUAL, end });
-    antiEntropy.start();
-    await time.advance(1_170);
-    expect(listCompared()).toBe('n2');
-    await time.advance(10);
-    expect(listCompared()).toBe(compared);
-  });
+  ] as const)(
+    'after the result "%s", continues as "%s", retrying only a busy or timed-out peer',
+    async (end, compared) => {
+      const { antiEntropy, time, exchange, listCompared } = createScripted(['n2', 'n3']);
+      exchange.mockResolvedValueOnce({ ...EQUAL, end });
+      antiEntropy.start();
+      // The first comparison starts after 1,000 ms, and a retry follows within another 180 ms.
+      await time.advance(1_170);
+      expect(listCompared()).toBe('n2');
+      await time.advance(10);
+      expect(listCompared()).toBe(compared);
+    },
+  );
 });
 
-test('a comparison starts as aborted if its caller or the node stopped while it waited', async () => {
+test('a queued comparison starts with an aborted signal if its caller or the node has stopped', async () => {
   const { exchangeQueue } = createScripted();
   const isAborted = (caller?: AbortSignal) =>
     exchangeQueue.enqueue(async (_, signal) => signal.aborted, caller);
@@ -175,7 +179,7 @@ test('a comparison starts as aborted if its caller or the node stopped while it 
   expect(await isAborted()).toBe(true);
 });
 
-test('hint delivery counts as stuck after two seconds, until the hints are gone', async () => {
+test('a node stops counting as catching up after two seconds without progress, until its hints are gone', async () => {
   const time = createVirtualTime();
   let hinted = 5;
   const catchUp = new HintCatchUpTracker(time.clock, () => hinted);

@@ -1,3 +1,6 @@
+// The anti-entropy loops of three real replicas in virtual time. Nodes are given by index, 0 to 2,
+// and each compares with one peer per second.
+
 import { expect, test } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { AntiEntropy } from '../../../src/maintenance/anti-entropy/anti-entropy.js';
@@ -13,12 +16,12 @@ import { ALL_PARTITIONS, merged, NODES, put, ThreeReplicas, type Held } from './
 interface Cluster {
   readonly three: ThreeReplicas;
   readonly antiEntropy: readonly AntiEntropy[];
-  readonly turns: readonly ExchangeQueue[];
+  readonly exchangeQueues: readonly ExchangeQueue[];
   /** The peers from each node to the others. */
-  readonly ways: readonly (readonly FarPeer[])[];
-  /** Nodes that are receiving hints, or do not serve. */
+  readonly peersByNode: readonly (readonly FarPeer[])[];
+  /** The nodes that are receiving hints. */
   readonly catchingUp: Set<string>;
-  readonly silent: Set<string>;
+  readonly notServing: Set<string>;
   readonly warned: readonly string[];
 }
 
@@ -27,12 +30,12 @@ async function createCluster(held: readonly (readonly Held[])[] = []): Promise<C
   for (const [node, records] of held.entries()) await three.hold(node, records);
   const warned: string[] = [];
   const catchingUp = new Set<string>();
-  const silent = new Set<string>();
+  const notServing = new Set<string>();
   const { clock, timers } = three.time;
-  const ways = NODES.map((_, node) =>
+  const peersByNode = NODES.map((_, node) =>
     [...NODES.keys()].filter((other) => other !== node).map((other) => three.far(other)),
   );
-  const turns = NODES.map(
+  const exchangeQueues = NODES.map(
     (_, node) =>
       new ExchangeQueue({
         ...three.ports(node),
@@ -42,21 +45,21 @@ async function createCluster(held: readonly (readonly Held[])[] = []): Promise<C
   const antiEntropy = NODES.map(
     (nodeId, node) =>
       new AntiEntropy({
-        exchangeQueue: turns[node] as ExchangeQueue,
-        peers: () => ways[node] as FarPeer[],
+        exchangeQueue: exchangeQueues[node] as ExchangeQueue,
+        peers: () => peersByNode[node] as FarPeer[],
         sharedWith: () => ALL_PARTITIONS,
         timing: DEFAULT_TIMING,
         clock,
         timers,
         random: seededRandom(node + 1),
-        log: { ...silentLog, warn: (_: object, said: string) => void warned.push(said) },
-        serving: () => !silent.has(nodeId),
+        log: { ...silentLog, warn: (_: object, message: string) => void warned.push(message) },
+        serving: () => !notServing.has(nodeId),
         busy: () => false,
         isCatchingUp: (other) => catchingUp.has(other),
       }),
   );
   for (const one of antiEntropy) one.start();
-  return { three, antiEntropy, turns, ways, catchingUp, silent, warned };
+  return { three, antiEntropy, exchangeQueues, peersByNode, catchingUp, notServing, warned };
 }
 
 function some(count: number, name: string): Held[] {
@@ -82,19 +85,20 @@ test('replicas that differ are equal after a few intervals, without an operator'
   expect(totals.rounds).toBeGreaterThan(2);
 });
 
-test('equal replicas cost about a hundred bytes an interval', async () => {
+test('equal replicas cost about a hundred bytes per interval', async () => {
   const { three, antiEntropy } = await createCluster(NODES.map(() => some(50, 'same')));
   await three.time.advance(60_000);
   for (const { totals } of antiEntropy) {
     expect(totals.rounds).toBeGreaterThan(50);
+    // At most 70 comparisons, of under 130 bytes each.
     expect(totals.bytesSent + totals.bytesReceived).toBeLessThan(70 * 130);
     expect(totals.bytesRepaired).toBe(0);
   }
 });
 
 test('a peer that has just connected is compared soon, and one that is not connected never', async () => {
-  const { three, antiEntropy, ways } = await createCluster();
-  const [toSecond, toThird] = ways[0] as [FarPeer, FarPeer];
+  const { three, antiEntropy, peersByNode } = await createCluster();
+  const [toSecond, toThird] = peersByNode[0] as [FarPeer, FarPeer];
   toThird.connected = false;
   await three.time.advance(10_000);
   expect(toThird.asked).toEqual([]);
@@ -106,10 +110,10 @@ test('a peer that has just connected is compared soon, and one that is not conne
 });
 
 test('a busy peer is asked again soon', async () => {
-  const { three, ways, antiEntropy } = await createCluster([some(5, 'a')]);
+  const { three, peersByNode, antiEntropy } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
   const end = three.of(1).treeRpcs.beginOwnComparison();
-  const [toSecond] = ways[0] as [FarPeer, FarPeer];
+  const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   await three.time.advance(5_000);
   expect(toSecond.asked.length).toBeGreaterThan(8);
   expect(new Set(toSecond.asked)).toEqual(new Set(['digests']));
@@ -119,10 +123,10 @@ test('a busy peer is asked again soon', async () => {
 });
 
 test('a peer that is always busy does not keep a node from comparing with others', async () => {
-  const { three, ways, antiEntropy } = await createCluster([some(5, 'a')]);
+  const { three, peersByNode, antiEntropy } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
   three.of(1).treeRpcs.beginOwnComparison();
-  const [toSecond] = ways[0] as [FarPeer, FarPeer];
+  const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   await three.time.until(() => toSecond.asked.length > 0, 5_000);
   await three.hold(0, [put('late')]);
   await three.time.advance(3_000);
@@ -130,45 +134,45 @@ test('a peer that is always busy does not keep a node from comparing with others
 });
 
 test('a peer is not compared while its hints are being delivered', async () => {
-  const { three, ways, catchingUp } = await createCluster([some(50, 'missed')]);
+  const { three, peersByNode, catchingUp } = await createCluster([some(50, 'missed')]);
   catchingUp.add('n2');
   for (const node of [0, 1, 2]) {
     three.of(node).treeRpcs.isCatchingUp = (other) => catchingUp.has(other);
   }
   await three.time.advance(10_000);
   expect((await three.contents(1)).size).toBe(0);
-  expect(ways[0]?.[0]?.asked).toEqual([]);
+  expect(peersByNode[0]?.[0]?.asked).toEqual([]);
   expect((await three.contents(2)).size).toBe(50);
   catchingUp.clear();
   await three.time.advance(5_000);
   expect(areEqual(three)).toBe(true);
 });
 
-test('a node that does not serve, or has stopped, compares with nobody', async () => {
-  const { three, ways, silent, antiEntropy, turns } = await createCluster();
-  silent.add('n1');
+test('a node that does not serve, or has stopped, starts no comparisons', async () => {
+  const { three, peersByNode, notServing, antiEntropy, exchangeQueues } = await createCluster();
+  notServing.add('n1');
   await antiEntropy[1]?.stop();
-  await turns[1]?.stop();
+  await exchangeQueues[1]?.stop();
   await three.time.advance(10_000);
   for (const node of [0, 1]) {
-    expect(ways[node]?.map(({ asked }) => asked.length)).toEqual([0, 0]);
+    expect(peersByNode[node]?.map(({ asked }) => asked.length)).toEqual([0, 0]);
   }
-  expect(ways[2]?.every(({ asked }) => asked.length > 2)).toBe(true);
+  expect(peersByNode[2]?.every(({ asked }) => asked.length > 2)).toBe(true);
 });
 
 test('a comparison that keeps failing is logged once', async () => {
-  const { three, ways, antiEntropy, warned } = await createCluster([some(5, 'a')]);
+  const { three, peersByNode, antiEntropy, warned } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
-  const [toSecond] = ways[0] as [FarPeer, FarPeer];
+  const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   toSecond.failing = () => ({ kind: 'refused', code: 'STORE_FAILED', message: 'it is damaged' });
   await three.time.advance(10_000);
   expect(toSecond.asked.length).toBeGreaterThan(3);
   expect(warned).toEqual(['comparing with n2 failed: n2: it is damaged']);
 });
 
-test('stop ends a comparison in progress', async () => {
-  const { three, ways, antiEntropy } = await createCluster([some(50, 'a')]);
-  const [toSecond] = ways[0] as [FarPeer, FarPeer];
+test('stopping ends a comparison in progress at once', async () => {
+  const { three, peersByNode, antiEntropy } = await createCluster([some(50, 'a')]);
+  const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   toSecond.delayMs = 1e9;
   antiEntropy[0]?.onConnected('n2');
   await three.time.until(() => toSecond.asked.length > 0, 1_000);
@@ -178,23 +182,23 @@ test('stop ends a comparison in progress', async () => {
 });
 
 test('an operator repair compares with every peer now, waits for busy ones, and reports progress', async () => {
-  const { three, antiEntropy, ways } = await createCluster([some(60, 'a'), some(60, 'b')]);
+  const { three, antiEntropy, peersByNode } = await createCluster([some(60, 'a'), some(60, 'b')]);
   const busyUntil = three.of(2).treeRpcs.beginOwnComparison();
   three.time.timers.after(700, busyUntil);
-  const told: string[] = [];
+  const finished: string[] = [];
   const deadlineMs = three.time.clock.monotonicMs() + 10_000;
   const reports = await three.finish(
     (antiEntropy[0] as AntiEntropy).repair(deadlineMs, (nodeId, { done, partitions }) => {
-      if (done === partitions) told.push(nodeId);
+      if (done === partitions) finished.push(nodeId);
     }),
   );
   expect(reports.map(({ nodeId, result }) => [nodeId, result?.end])).toEqual([
     ['n2', 'complete'],
     ['n3', 'complete'],
   ]);
-  expect(told).toEqual(['n2', 'n3']);
+  expect(finished).toEqual(['n2', 'n3']);
   expect(areEqual(three)).toBe(true);
-  const [, toThird] = ways[0] as [FarPeer, FarPeer];
+  const [, toThird] = peersByNode[0] as [FarPeer, FarPeer];
   toThird.connected = false;
   const again = await three.finish((antiEntropy[0] as AntiEntropy).repair(deadlineMs + 10_000));
   expect(again.map(({ result }) => result?.end)).toEqual(['complete', undefined]);
@@ -203,10 +207,10 @@ test('an operator repair compares with every peer now, waits for busy ones, and 
 test('comparisons that one node starts run one after another', async () => {
   const three = await ThreeReplicas.open();
   await three.hold(0, some(30, 'a'));
-  const turns = new ExchangeQueue({ ...three.ports(0), markBusy: () => () => {} });
+  const exchangeQueues = new ExchangeQueue({ ...three.ports(0), markBusy: () => () => {} });
   const log: string[] = [];
   const compare = (name: string) =>
-    turns.enqueue(async () => {
+    exchangeQueues.enqueue(async () => {
       log.push(`${name} begins`);
       await new Promise<void>((resolve) => {
         three.time.timers.after(10, resolve);
@@ -222,16 +226,16 @@ test('comparisons that one node starts run one after another', async () => {
 
 test('a node counts as busy while requests are in flight, and for a moment afterwards', () => {
   const time = createVirtualTime();
-  let [underWay, begun] = [0, 0];
+  let [inFlight, begun] = [0, 0];
   const isBusy = createBusyCheck(
     time.clock,
-    () => underWay,
+    () => inFlight,
     () => begun,
   );
   expect(isBusy()).toBe(false);
   begun += 1;
   expect(isBusy()).toBe(true);
-  underWay = 1;
+  inFlight = 1;
   void time.advance(10_000);
   expect(isBusy()).toBe(true);
 });

@@ -1,3 +1,7 @@
+// When a node may serve: at its first start, after a restart, and after losing data. The nodes are
+// real, and run in virtual time. `cluster.start(id, true)` starts a node with --trust-folder, and
+// `diskOf(id).restore()` without a backup empties its disk.
+
 import { describe, expect, test } from 'vitest';
 import { COMMIT_COUNTER_KEY, sealNumber } from '../../../src/replica/store/meta.js';
 import type { SimDisk } from '../../sim/world/disk.js';
@@ -59,7 +63,7 @@ describe('the first start', () => {
     expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
   });
 
-  test('of five replicas succeeds without a minority', async () => {
+  test('of five replicas needs four of them', async () => {
     const cluster = new ScriptedCluster(5, 5);
     for (const id of ['n1', 'n2', 'n3']) await cluster.start(id);
     await cluster.advance(MINUTE);
@@ -118,7 +122,7 @@ describe('a node that comes back', () => {
     expect(await cluster.get('n1', 'k')).toBe('first');
   });
 
-  test('and meets no other serves what it has after half a minute', async () => {
+  test('and reaches no other node serves its data after half a minute', async () => {
     const cluster = await threeNodes();
     for (const id of cluster.ids) await cluster.stop(id);
     await cluster.start('n1');
@@ -176,7 +180,7 @@ describe('a node that comes back', () => {
   );
 
   test.each([0, 1])(
-    'without the last commit that it had told of knows that, though it is met %i starts later',
+    'without a commit that its peers remember is rebuilt, even if it meets them only after %i further starts',
     async (starts) => {
       const cluster = await threeNodes();
       const told = cluster.node('n2').replica.peerMemory.of('n3')?.commitCounter ?? 0;
@@ -242,7 +246,7 @@ describe('a node that comes back', () => {
 
 describe('a node whose store is damaged, and whose data has no other replica,', () => {
   test.each(['unreadable', 'damaged'] as const)(
-    'does not start when it is %s, but on the word of a person',
+    'does not start if its store is %s, unless an operator trusts the folder',
     async (how) => {
       const cluster = new ScriptedCluster(1);
       await cluster.start('n1');
@@ -297,7 +301,7 @@ describe('two replicas of a key that have both lost data', () => {
   test.each([
     ['two emptied folders', ['n2', 'n3']],
     ['three damaged ones', ['n1', 'n2', 'n3']],
-  ])('serve again once a person has followed their advice: %s', async (what, ids) => {
+  ])('serve again once an operator has followed their advice: %s', async (what, ids) => {
     const cluster = await threeNodes();
     for (const id of ids) await cluster.stop(id);
     for (const id of ids) {
@@ -320,7 +324,7 @@ describe('two replicas of a key that have both lost data', () => {
   });
 });
 
-test('a member that is sent to a copy by mistake does not stop the original of that copy', async () => {
+test("a member that is misrouted to a clone does not stop the clone's original", async () => {
   const cluster = await threeNodes();
   const staging = new ScriptedCluster(3, 3, cluster);
   for (const id of cluster.ids) await cluster.stop(id);

@@ -77,7 +77,7 @@ test('a node is quarantined within a second after its clock jumps, and recovers 
   expect(changes).toEqual([true, false]);
 });
 
-test('a jump of the own clock is noticed when it is next used, not at the next ping', async () => {
+test("a jump of the node's own clock is noticed when the clock is next used, before the next ping", async () => {
   const { time, own, watch } = createFixture();
   await time.advance(5_000);
   own.skewMs = 5_000;
@@ -86,7 +86,7 @@ test('a jump of the own clock is noticed when it is next used, not at the next p
   expect(watch.quarantined()).toBe(false);
 });
 
-test('a peer with a wrong clock quarantines only itself, and its offset is reported', async () => {
+test('a peer with a wrong clock does not quarantine this node, and its offset is reported', async () => {
   const { time, peers, watch } = createFixture();
   peers[0].clock.skewMs = 60_000;
   await time.advance(3_000);

@@ -1,3 +1,7 @@
+// Exchanges between real replicas in virtual time. Replicas are given by index, 0 to 2.
+// `three.hold` stores records on one replica only, and `three.far` reaches a replica over a
+// network.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -10,7 +14,7 @@ import { formatRebuildAdvice } from '../../../src/core/rebuild-advice.js';
 import { merged, NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 
 const BUSY: ReplicaFailure = { kind: 'refused', code: 'OVERLOADED', message: 'too much to do' };
-const TORN: ReplicaFailure = {
+const UNREADABLE: ReplicaFailure = {
   kind: 'refused',
   code: 'STORE_FAILED',
   message: 'a block is damaged',
@@ -29,7 +33,7 @@ const held: fc.Arbitrary<Held> = fc.record({
 });
 const divergence = fc.tuple(...NODES.map(() => fc.array(held, { maxLength: 40 })));
 
-/** `count` records with different keys. */
+/** Returns `count` records with different keys. */
 function many(count: number, name = 'key', valueBytes = 8): Held[] {
   return Array.from({ length: count }, (_, i) => put(`${name}/${i}`, 0, valueBytes));
 }
@@ -93,10 +97,11 @@ describe('an exchange', () => {
           const result = await three.exchange(0, three.far(1));
           const differing = onlyOwn + onlyTheirs;
           expect(copies(result)).toEqual({ pulled: onlyTheirs, pushed: onlyOwn });
-          // Two looks at all partitions, and for each one that differs its groups, segments, and a
-          // list of keys.
+          // Two comparisons of all partitions. Each partition that differs adds three requests: for
+          // its groups, its segments and its keys.
           expect(result.requests).toBeLessThanOrEqual(2 + 3 * differing);
           const traffic = result.bytesSent + result.bytesReceived;
+          // Each record has a header of 25 bytes, and a value of 100.
           expect(result.recordBytes).toBe(differing * (25 + 100));
           expect(traffic).toBeLessThanOrEqual(6_000 + result.recordBytes + differing * 1_200);
         },
@@ -105,7 +110,7 @@ describe('an exchange', () => {
     );
   });
 
-  test('copies in one direction only, if told so', async () => {
+  test('with onlyPulls copies in one direction only', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, [put('a', 1), put('b', 2), put('both', 1)]);
     await three.hold(1, [put('b', 1), put('c', 1), put('both', 1)]);
@@ -128,12 +133,12 @@ describe('an exchange', () => {
     expect((await three.contents(1)).size).toBe(20);
   });
 
-  test('compares whole digests where halves hide the difference', async () => {
+  test('compares full digests if half-length digests hide the difference', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, [put('hidden', 1)]);
     const peer = three.far(1);
     let hidden = 0;
-    peer.twist = (kind, request, reply) => {
+    peer.alterReply = (kind, request, reply) => {
       const { groups, partition, wide } = request as RpcRequest<'segments'>;
       if (kind !== 'segments' || groups.length === 0 || wide) return reply;
       hidden += 1;
@@ -148,10 +153,10 @@ describe('an exchange', () => {
     for (const node of [0, 1]) await three.hold(node, many(200));
     await three.hold(0, [put('on its way', 1), put('key/7', 1), put('missed', 1)]);
     const peer = three.far(1);
-    let looks = 0;
-    peer.twist = (kind, _, reply) => {
-      // The write reaches the other replica between the two looks.
-      if (kind === 'segments' && (looks += 1) === 1) {
+    let segmentRequests = 0;
+    peer.alterReply = (kind, _, reply) => {
+      // The writes reach the other replica between the two comparisons of the trees.
+      if (kind === 'segments' && (segmentRequests += 1) === 1) {
         void three.hold(1, [put('on its way', 1), put('key/7', 1)]);
       }
       return reply;
@@ -163,37 +168,37 @@ describe('an exchange', () => {
   });
 
   test.each(['own', 'their'])(
-    'goes on where %s disk cannot be read in one partition',
+    'continues if %s disk cannot be read in one partition',
     async (whose) => {
       const three = await ThreeReplicas.open();
       await three.hold(0, many(20, 'here'));
       await three.hold(1, many(20, 'there'));
-      const torn = partitionOf(hashKey(bytes('here/3'), false));
+      const damagedPartition = partitionOf(hashKey(bytes('here/3'), false));
       const peer = three.far(1);
       const self = three.of(0);
       const ask = self.callRpc.bind(self);
-      const isTorn = (kind: string, request: object): boolean =>
-        kind === 'keys' && (request as RpcRequest<'keys'>).partition === torn;
+      const isDamaged = (kind: string, request: object): boolean =>
+        kind === 'keys' && (request as RpcRequest<'keys'>).partition === damagedPartition;
       if (whose === 'own') {
         self.callRpc = (kind, request, deadlineMs) =>
-          isTorn(kind, request) ? Promise.resolve(TORN) : ask(kind, request, deadlineMs);
+          isDamaged(kind, request) ? Promise.resolve(UNREADABLE) : ask(kind, request, deadlineMs);
       } else {
-        peer.twist = (kind, request, reply) => (isTorn(kind, request) ? TORN : reply);
+        peer.alterReply = (kind, request, reply) => (isDamaged(kind, request) ? UNREADABLE : reply);
       }
       const result = await three.exchange(0, peer);
       const node = whose === 'own' ? 'n1' : 'n2';
       expect(result).toMatchObject({
         end: 'complete',
         partitionsLeft: 1,
-        reason: `${node}: its keys of partition ${torn} cannot be read (a block is damaged); if this continues, and ${formatRebuildAdvice(node)}`,
+        reason: `${node}: its keys of partition ${damagedPartition} cannot be read (a block is damaged); if this continues, and ${formatRebuildAdvice(node)}`,
       });
-      const found = result.differences.find(({ partition }) => partition === torn);
+      const found = result.differences.find(({ partition }) => partition === damagedPartition);
       expect(found).toMatchObject({ corrupt: 1, pulled: 0, pushed: 0 });
       expect(copies(result)).toEqual({ pulled: 20, pushed: 19 });
     },
   );
 
-  test('counts differences at or below a tombstone GC horizon, on either side', async () => {
+  test('counts differences at or below a horizon, on either side', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, [put('old here', 1), put('older there', 9), put('new', 9)]);
     await three.hold(1, [put('older there', 1)]);
@@ -205,7 +210,7 @@ describe('an exchange', () => {
     expect([sum((one) => one.differing), sum((one) => one.belowHorizon)]).toEqual([3, 2]);
   });
 
-  test('does not fail when a replica refuses a copy because of its tombstone GC horizon', async () => {
+  test('does not fail if a replica refuses a copy because of its horizon', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, many(3));
     const peer = three.far(1);
@@ -215,7 +220,7 @@ describe('an exchange', () => {
     expect(result.differences.map(({ rejected }) => rejected)).toEqual([1, 1, 1]);
   });
 
-  test('tries an overloaded replica again, with fewer copies at once', async () => {
+  test('retries the copies that an overloaded replica refuses', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, many(300));
     const peer = three.far(1);
@@ -224,6 +229,7 @@ describe('an exchange', () => {
     const result = await three.exchange(0, peer);
     expect(result).toMatchObject({ end: 'complete', partitionsLeft: 0 });
     expect(await three.contents(1)).toEqual(await three.contents(0));
+    // 300 copies, and one retry for each of the 100 refusals.
     expect(peer.applies).toBe(400);
   });
 
@@ -243,18 +249,21 @@ describe('an exchange', () => {
   });
 
   test.each([
-    [false, 10],
-    [true, 60],
-  ])('costs few round trips with a distant peer; busy: %s', async (busy, roundTrips) => {
-    const three = await ThreeReplicas.open();
-    await three.hold(1, many(1_000));
-    const peer = three.far(1);
-    peer.delayMs = 60;
-    const { durationMs, differences } = await three.exchange(0, peer, { busy: () => busy });
-    expect(differences.length).toBeGreaterThan(240);
-    // One after another, 250 partitions would take four round trips each.
-    expect(durationMs / 120).toBeLessThan(roundTrips);
-  });
+    { busy: false, maxRoundTrips: 10 },
+    { busy: true, maxRoundTrips: 60 },
+  ])(
+    'with a distant peer takes fewer than $maxRoundTrips round trips (node busy: $busy)',
+    async ({ busy, maxRoundTrips }) => {
+      const three = await ThreeReplicas.open();
+      await three.hold(1, many(1_000));
+      const peer = three.far(1);
+      peer.delayMs = 60;
+      const { durationMs, differences } = await three.exchange(0, peer, { busy: () => busy });
+      expect(differences.length).toBeGreaterThan(240);
+      // One after another, 250 partitions would take four round trips each.
+      expect(durationMs / 120).toBeLessThan(maxRoundTrips);
+    },
+  );
 
   test('slows down while the node serves requests', async () => {
     const durations: number[] = [];
@@ -297,10 +306,11 @@ describe('an exchange ends by itself', () => {
         });
         const expected = { cut: 'failed', stop: 'stopped', deadline: 'late', silence: 'late' }[how];
         expect(['complete', expected]).toContain(end);
-        // One that waits for writes under way sees at the next ask that the peer has gone.
+        // An exchange notices a broken connection at its next request, which may follow the 50 ms
+        // that it waits for writes in flight.
         const atMostMs = { cut: 55, stop: 0, deadline: 0, silence: 20_000 }[how];
         expect(durationMs).toBeLessThanOrEqual(step + atMostMs);
-        // Whatever it did not do, another one does.
+        // A later exchange completes the work.
         await three.time.advance(30_000);
         expect((await three.exchange(0, three.far(1))).end).toBe('complete');
         expect(await three.contents(0)).toEqual(await three.contents(1));
@@ -317,19 +327,20 @@ describe('an exchange ends by itself', () => {
     expect((await three.exchange(0, three.far(1))).end).toBe('busy');
     end();
     const first = three.far(1);
-    first.twist = (kind, _, reply) => (kind === 'digests' ? { ...reply, ready: false } : reply);
+    first.alterReply = (kind, _, reply) =>
+      kind === 'digests' ? { ...reply, ready: false } : reply;
     expect((await three.exchange(0, first)).end).toBe('not-ready');
     const second = three.far(1);
-    second.twist = (kind, _, reply) =>
+    second.alterReply = (kind, _, reply) =>
       kind === 'segments' ? { ...reply, digests: bytes('short') } : reply;
     expect((await three.exchange(0, second)).end).toBe('failed');
     const third = three.far(1);
-    third.twist = (kind, _, reply) => (kind === 'keys' ? { ...reply, listed: 0 } : reply);
+    third.alterReply = (kind, _, reply) => (kind === 'keys' ? { ...reply, listed: 0 } : reply);
     expect((await three.exchange(0, third)).end).toBe('failed');
     expect((await three.exchange(0, three.far(1))).end).toBe('complete');
   });
 
-  test('when two nodes start one with each other at the same time: at most one continues', async () => {
+  test('when two nodes start exchanges with each other at once, so that at most one copies records', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, many(50, 'own'));
     await three.hold(1, many(50, 'theirs'));
@@ -364,12 +375,12 @@ test.each([
   const three = await ThreeReplicas.open();
   await three.hold(1, [put('a')]);
   const peer = three.far(1);
-  peer.twist = (kind, _request, reply) => (kind === 'keys' ? { ...reply, ...wrong } : reply);
+  peer.alterReply = (kind, _request, reply) => (kind === 'keys' ? { ...reply, ...wrong } : reply);
   expect((await three.exchange(0, peer)).reason).toBe('n2: sent a malformed list of keys');
 });
 
 test.each([0, 1])(
-  'a record of replica %i counts as traffic in its own direction',
+  'a record that replica %i sends counts as traffic in that direction',
   async (holder) => {
     const three = await ThreeReplicas.open();
     await three.hold(holder, [put('a', 0, 100_000)]);
@@ -391,7 +402,7 @@ test('a record below the later horizon of the peer is not sent, and its partitio
   await three.hold(0, [put('a')]);
   const peer = three.far(1);
   const committed = Buffer.alloc(16, 0x7f);
-  peer.twist = (kind, _, reply) => (kind === 'keys' ? { ...reply, committed } : reply);
+  peer.alterReply = (kind, _, reply) => (kind === 'keys' ? { ...reply, committed } : reply);
   expect(await three.exchange(0, peer)).toMatchObject({
     partitionsLeft: 1,
     differences: [{ rejected: 1 }],

@@ -1,3 +1,6 @@
+// While a replica is down, the horizon cannot advance, so nodes replace expired values with
+// tombstones to free their space. These tests run a simulated cluster, with fast tombstone GC.
+
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -7,25 +10,26 @@ import { encodeVersion } from '../../../src/core/records/version.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
-const TEMPO = { horizonEveryMs: 500, horizonLagMs: 2_000 };
+const FAST_GC = { horizonEveryMs: 500, horizonLagMs: 2_000 };
 const KEY = 'session/1';
 const KEY_BYTES = Buffer.from(KEY);
 const BRIEF = { ttlMs: 1_000, consistency: 'ALL' } as const;
 const HOUR_MS = 3_600_000;
 
+/** Returns the key's record on the disk of a node. */
 function recordOn(sim: SimCluster, id: string): Uint8Array | undefined {
   return sim.machine(id).disk.holds(recordKey(KEY_BYTES));
 }
 
-function describe(record: Uint8Array | undefined): string {
+function describeRecord(record: Uint8Array | undefined): string {
   const fields = record && decodeRecord(record);
   if (fields === undefined) return 'nothing';
   return fields.tombstone ? 'tombstone' : Buffer.from(fields.value).toString();
 }
 
-/** What the disk of each node has for the key. */
+/** Describes what n1, n2 and n3 have on disk for the key, such as `tombstone tombstone old`. */
 function disks(sim: SimCluster): string {
-  return sim.world.nodes.map(({ id }) => describe(recordOn(sim, id))).join(' ');
+  return sim.world.nodes.map(({ id }) => describeRecord(recordOn(sim, id))).join(' ');
 }
 
 function untilDisks(sim: SimCluster, expected: string): Promise<number> {
@@ -33,7 +37,7 @@ function untilDisks(sim: SimCluster, expected: string): Promise<number> {
 }
 
 test('an expired value is replaced while a node is down, and its older value does not return', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'old', { consistency: 'ALL' });
     sim.machine('n3').crash(false);
@@ -45,7 +49,7 @@ test('an expired value is replaced while a node is down, and its older value doe
   }));
 
 test('a newer write that only the absent node has wins over the tombstone', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'old', BRIEF);
     await sim.sleep(10);
@@ -57,14 +61,15 @@ test('a newer write that only the absent node has wins over the tombstone', () =
     expect(await kv.get(KEY)).toBe('new');
   }));
 
-test('a value from below the horizon keeps its tombstone, so that it is not copied back', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+test('the tombstone of a value below the horizon stays while a node is down, so that the value is not copied back', () =>
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'value', { ttlMs: 8_000, consistency: 'ALL' });
     const partition = partitionOf(hashKey(KEY_BYTES, false));
-    let neighbour = 0;
-    while (partitionOf(hashKey(Buffer.from(`${neighbour}`), false)) !== partition) neighbour++;
-    await kv.delete(`${neighbour}`);
+    // Delete another key of the partition, so that its horizon advances past the value.
+    let neighbor = 0;
+    while (partitionOf(hashKey(Buffer.from(`${neighbor}`), false)) !== partition) neighbor++;
+    await kv.delete(`${neighbor}`);
     await sim.sleep(5_000);
     const { committed } = sim.node('n1').replica.horizons.of(partition);
     expect(isAtOrBelow(recordOn(sim, 'n1') as Uint8Array, committed)).toBe(true);
@@ -79,7 +84,7 @@ test.each([
   ['one other node', ['n3']],
   ['no other node', ['n2', 'n3']],
 ])('a node that starts with its clock ahead and reaches %s replaces no live value', (_, down) =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'live', { ttlMs: HOUR_MS, consistency: 'ALL' });
     for (const id of ['n1', ...down]) sim.machine(id).crash(false);
@@ -91,7 +96,7 @@ test.each([
 );
 
 test('the tombstone of a compare-and-set remembers its outcome, and the key can be taken again', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     sim.machine('n3').crash(false);
     await kv.cas(KEY, { expect: 'absent', ttlMs: 1_000 }, 'first');
@@ -106,7 +111,7 @@ test('the tombstone of a compare-and-set remembers its outcome, and the key can 
   }));
 
 test('a value whose tombstone a promise has refused is replaced by a later pass', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     await (await sim.connect()).put(KEY, 'value', BRIEF);
     sim.machine('n3').crash(false);
     const promises = ['n1', 'n2'].map((id) => sim.node(id).replica.promises);
@@ -128,15 +133,15 @@ test('a value whose tombstone a promise has refused is replaced by a later pass'
   }));
 
 test('values are also replaced if a connected replica keeps the horizon from moving', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     await (await sim.connect()).put(KEY, 'value', BRIEF);
     sim.machine('n3').disk.full = true;
     await untilDisks(sim, 'tombstone tombstone value');
     expect(sim.node('n1').connections.others.every(({ connected }) => connected)).toBe(true);
   }));
 
-test('a watch is told nothing when an expired value is replaced', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+test('a watch receives no change when an expired value is replaced', () =>
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     sim.machine('n3').crash(false);
     await kv.put(KEY, 'value', { ttlMs: 3_000 });
@@ -151,7 +156,7 @@ test('a watch is told nothing when an expired value is replaced', () =>
   }));
 
 test('a healthy cluster removes expired values without writing tombstones', () =>
-  withSimCluster(3, TEMPO, async (sim) => {
+  withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     for (let i = 0; i < 50; i++) {
       await kv.put(`session/${i}`, 'value', BRIEF);

@@ -6,7 +6,11 @@ import {
 import type { ExpiredValues } from '../../../src/replica/tombstones/expired-values.js';
 import { recordLog } from '../../support/recorded-log.js';
 
-/** Partitions 0 to 2 have a healthy, a dead and a disconnected replica. Partition 3 is not served. */
+/**
+ * Creates an expiry pass whose `run` returns, for each cleaned partition, the time up to which
+ * values were replaced. Partitions 0 to 2 have a healthy, a dead and a disconnected replica.
+ * Partition 3 is not served.
+ */
 function createPass() {
   const replace = vi.fn<ExpiredValues['replace']>(async () => void (expired.replaced += 1));
   const expired = { replaced: 10, replace };
@@ -36,6 +40,8 @@ function createPass() {
 }
 
 test('partitions that lack a replica are cleaned in every round, and others in every fifth', async () => {
+  // The confirmed time is 8,000 ms, and horizons lag 1,000 ms behind it. A healthy partition is
+  // left to tombstone GC for another five rounds of 100 ms.
   const { run } = createPass();
   for (let round = 1; round < 5; round++) expect(await run()).toEqual({ 1: 7_000, 2: 7_000 });
   expect(await run()).toEqual({ 0: 6_500, 1: 7_000, 2: 7_000 });

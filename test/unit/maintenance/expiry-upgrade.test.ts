@@ -5,7 +5,7 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 const OF_RELEASE_0_5 = KNOWN_FEATURES.filter(
   (name) => !['watch-groups', 'nine-replicas'].includes(name),
 );
-const TEMPO = { horizonEveryMs: 500, horizonLagMs: 1_000 };
+const FAST_GC = { horizonEveryMs: 500, horizonLagMs: 1_000 };
 
 async function restart(sim: SimCluster, id: string, knows = KNOWN_FEATURES): Promise<void> {
   const machine = sim.machine(id);
@@ -17,20 +17,18 @@ async function restart(sim: SimCluster, id: string, knows = KNOWN_FEATURES): Pro
 }
 
 test.each([
-  ['no node', '', 1],
-  ['a running node', 'n2', 0],
-  ['the node that is down', 'n3', 0],
-])(
-  'if %s has release 0.5.0, a node that restarts during an outage replaces expired values accordingly',
-  (_, old, replaced) =>
-    withSimCluster(3, TEMPO, async (sim) => {
-      if (old !== '') await restart(sim, old, OF_RELEASE_0_5);
-      await (await sim.connect()).put('session', 'x', { ttlMs: 4_000, consistency: 'ALL' });
-      sim.machine('n3').crash(false);
-      await restart(sim, 'n1');
-      // Otherwise n2 could replace the value first, and copy its tombstone to n1.
-      sim.node('n2').replica.horizons.expired.replace = async () => {};
-      await sim.sleep(8_000);
-      expect(sim.node('n1').replica.horizons.expired.replaced).toBe(replaced);
-    }),
+  ['replaces expired values if no node has release 0.5.0', { oldNode: '', replaced: 1 }],
+  ['replaces none if a running node has release 0.5.0', { oldNode: 'n2', replaced: 0 }],
+  ['replaces none if the node that is down has release 0.5.0', { oldNode: 'n3', replaced: 0 }],
+])('a node that restarts during an outage %s', (_, { oldNode, replaced }) =>
+  withSimCluster(3, FAST_GC, async (sim) => {
+    if (oldNode !== '') await restart(sim, oldNode, OF_RELEASE_0_5);
+    await (await sim.connect()).put('session', 'x', { ttlMs: 4_000, consistency: 'ALL' });
+    sim.machine('n3').crash(false);
+    await restart(sim, 'n1');
+    // Otherwise n2 could replace the value first, and copy its tombstone to n1.
+    sim.node('n2').replica.horizons.expired.replace = async () => {};
+    await sim.sleep(8_000);
+    expect(sim.node('n1').replica.horizons.expired.replaced).toBe(replaced);
+  }),
 );

@@ -22,13 +22,17 @@ export class FarPeer implements Peer {
   delayMs = 1;
   /** From the next call on, packets are lost silently, so calls reach their deadline. */
   silent = false;
-  /** A failure to return instead of carrying out a call; undefined: carry it out. */
+  /** Returns a failure with which to answer a call, or undefined to carry the call out. */
   failing: (kind: RpcKind | 'apply' | 'read') => ReplicaFailure | undefined = () => undefined;
-  /** Can change the reply to a request. */
-  twist: (kind: RpcKind, request: object, reply: object) => object = (_kind, _request, reply) =>
-    reply;
+  /** Lets a test change the reply to an RPC. */
+  alterReply: (kind: RpcKind, request: object, reply: object) => object = (
+    _kind,
+    _request,
+    reply,
+  ) => reply;
   /** Confirms copies without storing them. */
   dropsApplies = false;
+  /** The kinds of the RPCs that were called, in order. */
   readonly asked: RpcKind[] = [];
   applies = 0;
   reads = 0;
@@ -72,7 +76,7 @@ export class FarPeer implements Peer {
   }
 
   prepare(): void {
-    throw new Error('nothing is promised over this way');
+    throw new Error('a FarPeer does not support prepares');
   }
 
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
@@ -118,7 +122,7 @@ export class FarPeer implements Peer {
     const reply = await this.replica.callRpc(kind, request, deadlineMs);
     await this.#wait();
     if (this.cut) return CUT_OFF;
-    return this.twist(kind, request, reply) as typeof reply;
+    return this.alterReply(kind, request, reply) as typeof reply;
   }
 
   async scan(...call: Parameters<Peer['scan']>): ReturnType<Peer['scan']> {
@@ -127,7 +131,7 @@ export class FarPeer implements Peer {
   }
 
   ping(): Promise<never> {
-    throw new Error('nothing is pinged here');
+    throw new Error('a FarPeer does not support pings');
   }
 
   #failure(kind: RpcKind | 'apply' | 'read'): ReplicaFailure | undefined {

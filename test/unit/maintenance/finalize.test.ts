@@ -1,3 +1,6 @@
+// Finalizing an upgrade, with real nodes in virtual time. A release is imitated by the list of
+// features that a node knows.
+
 import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
@@ -6,7 +9,9 @@ import { refused } from '../../../src/replica/failure.js';
 import { FORMAT_KEY, unseal } from '../../../src/replica/store/meta.js';
 import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
 
+/** The features of a release from before finalization: none. */
 const EARLIER: readonly string[] = [];
+/** Long enough for nodes to connect and exchange their features. */
 const SETTLED_MS = 10_000;
 
 async function clusterOf(...releases: (readonly string[])[]): Promise<ScriptedCluster> {
@@ -33,7 +38,7 @@ async function upgraded(...ids: string[]): Promise<ScriptedCluster> {
   return cluster;
 }
 
-/** The features that became final, or the error. */
+/** Finalizes through n1, and returns the features that became final, or the error. */
 async function finalize(cluster: ScriptedCluster, ...dead: string[]): Promise<string[] | string> {
   let result: string[] | string | undefined;
   void cluster
@@ -46,8 +51,11 @@ async function finalize(cluster: ScriptedCluster, ...dead: string[]): Promise<st
   return result as string[] | string;
 }
 
-/** How far each node has come. */
-function steps(cluster: ScriptedCluster): string {
+/**
+ * Describes each node's progress: `open` if it can still be downgraded, `needed` once its folder
+ * requires the features, and `final` once it may use them.
+ */
+function progressOf(cluster: ScriptedCluster): string {
   const each = cluster.ids.map((id) => {
     const own = cluster.running(id)?.replica.features.report;
     if (own === undefined) return 'down';
@@ -56,6 +64,7 @@ function steps(cluster: ScriptedCluster): string {
   return each.join(' ');
 }
 
+/** Stops the node, and returns its folder's format: 4 before finalization, and 5 after. */
 async function formatOf(cluster: ScriptedCluster, id: string): Promise<number | undefined> {
   await cluster.stop(id);
   const sealed = cluster.diskOf(id).holds(FORMAT_KEY);
@@ -64,8 +73,8 @@ async function formatOf(cluster: ScriptedCluster, id: string): Promise<number | 
 
 describe('without an operator', () => {
   test('a new cluster finalizes', async () => {
-    expect(steps(await clusterOf(KNOWN_FEATURES))).toBe('final');
-    expect(steps(await clusterOf(KNOWN_FEATURES, KNOWN_FEATURES, KNOWN_FEATURES))).toBe(
+    expect(progressOf(await clusterOf(KNOWN_FEATURES))).toBe('final');
+    expect(progressOf(await clusterOf(KNOWN_FEATURES, KNOWN_FEATURES, KNOWN_FEATURES))).toBe(
       'final final final',
     );
   });
@@ -80,10 +89,10 @@ describe('without an operator', () => {
     await cluster.stop(first);
     for (const id of [first, second]) await cluster.start(id, true);
     await cluster.advance(SETTLED_MS);
-    expect(steps(cluster).split(' ').sort()).toEqual(['down', 'final', 'final']);
+    expect(progressOf(cluster).split(' ').sort()).toEqual(['down', 'final', 'final']);
     await cluster.start(late);
     await cluster.advance(SETTLED_MS);
-    expect(steps(cluster)).toBe('final final final');
+    expect(progressOf(cluster)).toBe('final final final');
   });
 
   test('a node of a new cluster is ready only once it may use all features', async () => {
@@ -98,7 +107,7 @@ describe('without an operator', () => {
     }, SETTLED_MS);
   });
 
-  test('a new cluster that loses a member too early names the command that makes it ready', async () => {
+  test('a new cluster that loses a member before finalizing names the command that makes it ready', async () => {
     const cluster = new ScriptedCluster(3);
     cluster.via = (_, link) => {
       const ask = link.callRpc.bind(link);
@@ -137,20 +146,20 @@ describe('without an operator', () => {
     for (const id of cluster.ids) expect(cluster.node(id).finalizer.whyNotReady()).toBeUndefined();
   });
 
-  test('a cluster that began with one node of the earlier release does not', async () => {
+  test('a cluster that began with one node of the earlier release does not finalize', async () => {
     const cluster = await clusterOf(KNOWN_FEATURES, KNOWN_FEATURES, EARLIER);
     await restart(cluster, 'n3');
-    expect(steps(cluster)).toBe('open open open');
+    expect(progressOf(cluster)).toBe('open open open');
   });
 
-  test('an upgraded cluster keeps the way back, even after all its disks were replaced', async () => {
+  test('an upgraded cluster can still be downgraded, even after all its disks were replaced', async () => {
     const cluster = await upgraded('n1', 'n2', 'n3');
     for (const id of cluster.ids.toReversed()) {
       await cluster.stop(id);
       cluster.diskOf(id).restore();
       await restart(cluster, id);
     }
-    expect(steps(cluster)).toBe('open open open');
+    expect(progressOf(cluster)).toBe('open open open');
     expect(await formatOf(cluster, 'n2')).toBe(4);
     await restart(cluster, 'n2', EARLIER);
     expect(cluster.serves(...cluster.ids)).toBe(true);
@@ -158,27 +167,27 @@ describe('without an operator', () => {
 });
 
 describe('finalizing', () => {
-  test('closes the way back, and can be repeated', async () => {
+  test('rules out a downgrade, and can be repeated', async () => {
     const cluster = await upgraded('n1', 'n2', 'n3');
     expect(await finalize(cluster)).toContain('finalize');
     expect(await finalize(cluster)).toEqual([]);
     expect(await formatOf(cluster, 'n2')).toBe(5);
     await expect(cluster.start('n2', false, EARLIER)).rejects.toThrow(/has been finalized/);
     await cluster.start('n2');
-    expect(steps(cluster)).toBe('final final final');
+    expect(progressOf(cluster)).toBe('final final final');
   });
 
-  test('changes nothing while a member is old or away, and names it', async () => {
+  test('changes nothing while a member has an earlier release or is down, and names that member', async () => {
     const cluster = await upgraded('n1', 'n2');
     expect(await finalize(cluster)).toBe(
       'NOT_SUPPORTED, none: an earlier release still runs on n3',
     );
     await cluster.stop('n3');
     expect(await finalize(cluster)).toMatch(/^UNAVAILABLE, none: cannot finalize without n3/);
-    expect(steps(cluster)).toBe('open open down');
+    expect(progressOf(cluster)).toBe('open open down');
   });
 
-  test('makes nothing final if a member goes back after it was asked', async () => {
+  test('makes nothing final if a member is downgraded after it was asked', async () => {
     const cluster = await upgraded('n2', 'n3');
     cluster.via = (_, link) => {
       const ask = link.callRpc.bind(link);
@@ -194,9 +203,9 @@ describe('finalizing', () => {
     await restart(cluster, 'n1');
     expect(await finalize(cluster)).toMatch(/^UNAVAILABLE, unknown: cannot finalize without n3/);
     await restart(cluster, 'n3', EARLIER);
-    expect(steps(cluster)).toBe('needed needed open');
+    expect(progressOf(cluster)).toBe('needed needed open');
     expect(await finalize(cluster, 'n3')).toContain('finalize');
-    expect(steps(cluster)).toBe('final final open');
+    expect(progressOf(cluster)).toBe('final final open');
   });
 
   test('reaches a node that comes back with an empty or an old folder', async () => {
@@ -209,7 +218,7 @@ describe('finalizing', () => {
       await cluster.stop('n3');
       cluster.diskOf('n3').restore(disk);
       await restart(cluster, 'n3');
-      expect(steps(cluster)).toBe('final final final');
+      expect(progressOf(cluster)).toBe('final final final');
       expect(await formatOf(cluster, 'n3')).toBe(5);
     }
   });
@@ -223,7 +232,10 @@ describe('finalizing', () => {
     await cluster.stop('n1');
     cluster.diskOf('n1').restore();
     await restart(cluster, 'n1');
-    expect([steps(cluster), steps(other)]).toEqual(['open open open', 'final final final']);
+    expect([progressOf(cluster), progressOf(other)]).toEqual([
+      'open open open',
+      'final final final',
+    ]);
   });
 });
 
@@ -238,11 +250,11 @@ describe('a member that was declared dead', () => {
     await cluster.advance(60_000);
     expect(await cluster.held('n3', 'k')).toBe('absent');
     await restart(cluster, 'n3');
-    expect(steps(cluster)).toBe('final final final');
+    expect(progressOf(cluster)).toBe('final final final');
     expect(await cluster.held('n3', 'k')).toBe('v');
   });
 
-  test('is named by a later finalize as long as it is away or refused', async () => {
+  test('is named by a later finalization as long as it is down or refused', async () => {
     const cluster = await upgraded('n1', 'n2');
     await cluster.stop('n3');
     await finalize(cluster, 'n3');
@@ -252,7 +264,7 @@ describe('a member that was declared dead', () => {
     expect(await finalize(cluster)).toMatch(/without n3 \(not connected\)$/);
   });
 
-  test('must be a member, must be away, and must leave enough others', async () => {
+  test('must be a member, must be down, and must leave enough other members', async () => {
     const cluster = await upgraded('n1');
     expect(await finalize(cluster, 'n9')).toMatch(/^INVALID_ARGUMENT.*not one of the members/);
     expect(await finalize(cluster, 'n2')).toBe('REFUSED, none: n2 is not dead: it is connected');

@@ -1,3 +1,5 @@
+// Runs the scenarios in golden/, and compares the nodes' messages with those recorded there.
+
 import { testNarratives } from '../../support/golden.js';
 import { ClusterRunner } from './narrative.js';
 

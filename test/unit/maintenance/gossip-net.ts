@@ -17,7 +17,7 @@ export interface NetShape {
   readonly nodes: number;
   readonly seed?: number;
   readonly intervalMs?: number;
-  /** The probability that a message is lost; called for each message. */
+  /** The probability that a message is lost. */
   readonly lossChance?: number;
   /** The seeds that a node asks if it cannot reach a member. */
   readonly seedsOf?: (id: string) => readonly string[];
@@ -29,7 +29,7 @@ export interface Cost {
   bytes: number;
 }
 
-const WAY_MS = 0.5;
+const ONE_WAY_MS = 0.5;
 const NOT_CONNECTED: ReplicaFailure = failure('unreachable', 'not connected');
 const NO_ANSWER: ReplicaFailure = failure('failed', 'no answer in time');
 
@@ -41,11 +41,11 @@ export class GossipNet {
   readonly kernel = new Kernel();
   readonly hosts: Host[];
   readonly cost: Cost = { messages: 0, bytes: 0 };
-  /** Every change of a belief about a member, as `who: whom status`. */
+  /** Each time that a node began to treat a member as dead, as `node: member`. */
   readonly deaths: string[] = [];
   lossChance: number;
   /** Which machine listens at which address. */
-  readonly places = new Map<string, Host>();
+  readonly hostsByAddress = new Map<string, Host>();
   readonly #network: Stream;
   readonly #cuts = new Set<string>();
 
@@ -68,7 +68,7 @@ export class GossipNet {
   }
 
   at(address: string): Host | undefined {
-    const host = this.places.get(address);
+    const host = this.hostsByAddress.get(address);
     return host?.running === true ? host : undefined;
   }
 
@@ -81,11 +81,15 @@ export class GossipNet {
     for (const host of this.hosts) host.start();
   }
 
+  /** Lets this many gossip rounds pass. */
   pass(rounds: number): Promise<void> {
     return this.kernel.sleep(rounds * this.intervalMs);
   }
 
-  /** How many rounds pass until the condition holds, in quarters. Throws after `limit`. */
+  /**
+   * Returns how many rounds pass until the condition holds, to a quarter of a round. Throws after
+   * `limit` rounds.
+   */
   async roundsUntil(holds: () => boolean, limit: number): Promise<number> {
     for (let quarters = 0; quarters <= limit * 4; quarters++) {
       if (holds()) return quarters / 4;
@@ -123,8 +127,8 @@ export class GossipNet {
     return this.#cuts.has(`${a}>${b}`) || this.#cuts.has(`${b}>${a}`);
   }
 
-  /** What the running nodes believe of a member, each status once. */
-  opinions(of: string): readonly MemberStatus[] {
+  /** Returns the distinct statuses that the running nodes have for a member. */
+  statusesOf(of: string): readonly MemberStatus[] {
     const statuses = this.hosts
       .filter((host) => host.running && host.id !== of)
       .map((host) => host.belief(of).status);
@@ -155,14 +159,15 @@ export class Host {
   address: string;
   process: SimProcess | undefined;
   gossip: Gossip | undefined;
-  readonly servingStates = new Map<string, MemberStatus>();
+  /** The status that requests should assume for each member, once gossip has reported one. */
+  readonly reportedStatuses = new Map<string, MemberStatus>();
   #incarnations = 0;
 
   constructor(
     readonly net: GossipNet,
     readonly id: string,
     readonly index: number,
-    /** As it is told at its start. */
+    /** The member list with which the node starts. */
     public members: readonly Member[],
   ) {
     this.clock = new MachineClock(net.kernel, 1_000 * index);
@@ -175,15 +180,16 @@ export class Host {
 
   start(): void {
     const { net, id, index, clock, members } = this;
-    for (const [address, host] of net.places) if (host === this) net.places.delete(address);
-    net.places.set(this.address, this);
+    for (const [address, host] of net.hostsByAddress)
+      if (host === this) net.hostsByAddress.delete(address);
+    net.hostsByAddress.set(this.address, this);
     const stream = createStream(net.shape.seed ?? 1, `${id}/${++this.#incarnations}`);
     const process = new SimProcess(net.kernel, id, index, clock, stream);
     const peers = members
       .filter((member) => member.id !== id)
       .map((member) => new NetPeer(net, this, process, member.id, member.address));
     this.process = process;
-    this.servingStates.clear();
+    this.reportedStatuses.clear();
     const gossip = new Gossip({
       nodeId: id,
       members: members.map((member) =>
@@ -199,9 +205,9 @@ export class Host {
       onPong: () => {},
       onPingEnded: () => {},
       isRecognized: (nodeId) => peers.some((peer) => peer.nodeId === nodeId && peer.connected),
-      onStatus: (nodeId, servingState) => {
-        this.servingStates.set(nodeId, servingState);
-        if (servingState === 'dead') net.deaths.push(`${id}: ${nodeId}`);
+      onStatus: (nodeId, status) => {
+        this.reportedStatuses.set(nodeId, status);
+        if (status === 'dead') net.deaths.push(`${id}: ${nodeId}`);
       },
       onMoved: (nodeId, address) => {
         const peer = peers.find((one) => one.nodeId === nodeId);
@@ -215,9 +221,9 @@ export class Host {
     });
     this.gossip = gossip;
     gossip.start();
-    // As a real link does, it notices that the other side has come or gone.
+    // Like a real connection, each peer notices when the other node has started or stopped.
     process.timers.every(net.intervalMs / (net.hosts.length > 20 ? 1 : 10), () => {
-      for (const peer of peers) peer.look(() => gossip.onConnected(peer.nodeId));
+      for (const peer of peers) peer.checkConnection(() => gossip.onConnected(peer.nodeId));
     });
   }
 
@@ -233,6 +239,7 @@ export class Host {
     this.process?.resume();
   }
 
+  /** Returns the latest gossip update that this node has about a member. */
   belief(of: string): GossipUpdate {
     const belief = this.gossip?.updates.find(({ nodeId }) => nodeId === of);
     if (belief === undefined) throw new Error(`${this.id} knows no ${of}`);
@@ -257,7 +264,7 @@ class NetPeer implements Peer {
   }
 
   /** A paused or disconnected node still seems connected; one that has stopped does not. */
-  look(onConnected: () => void): void {
+  checkConnection(onConnected: () => void): void {
     const { net, owner, nodeId } = this;
     const isThere = net.at(this.address)?.id === nodeId;
     const isOpen = isThere && (this.#wasConnected || !net.isCut(owner.id, nodeId));
@@ -334,12 +341,12 @@ class NetPeer implements Peer {
         net.cost.bytes +=
           'gossipUpdates' in answer ? bytesOf(answer.gossipUpdates as readonly GossipUpdate[]) : 40;
         if (net.loses(nodeId, owner.id)) return;
-        process.post(WAY_MS, () => {
+        process.post(ONE_WAY_MS, () => {
           late.action = undefined;
           resolve(answer);
         });
       };
-      server.post(WAY_MS, () => {
+      server.post(ONE_WAY_MS, () => {
         void serve(host).then(carryBack);
       });
     });

@@ -1,10 +1,13 @@
+// Gossip among nodes that do nothing else, on a simulated network. Time is counted in gossip
+// rounds.
+
 import { describe, expect, test } from 'vitest';
 import { computeSuspicionRounds, type GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { GossipNet, type Cost, type Host } from './gossip-net.js';
 
 /**
- * A bound on the rounds until all believe that a dead node is dead: the time of a suspicion, plus
- * the rounds until some node probes it and until the news has spread.
+ * The rounds that detecting a death may take beyond the suspicion itself: until some node probes
+ * the dead member, and until the update has spread.
  */
 const DETECTION_SLACK_ROUNDS = 6;
 
@@ -14,9 +17,9 @@ const DETECTION_SLACK_ROUNDS = 6;
  */
 const CONVERGENCE_ROUNDS = 20;
 
-function servingStatesOf(hosts: readonly Host[]): string[] {
-  return hosts.flatMap(({ id, servingStates }) =>
-    [...servingStates].map(([whom, servingState]) => `${id}: ${whom} ${servingState}`),
+function listReportedStatuses(hosts: readonly Host[]): string[] {
+  return hosts.flatMap(({ id, reportedStatuses }) =>
+    [...reportedStatuses].map(([whom, status]) => `${id}: ${whom} ${status}`),
   );
 }
 
@@ -25,7 +28,7 @@ async function quietCostOf(nodes: number): Promise<Cost> {
   const net = new GossipNet({ nodes });
   await net.run(async () => {
     net.startAll();
-    // Until all have passed on their news.
+    // Wait until all nodes have passed on their initial updates.
     await net.pass(30);
     net.cost.messages = 0;
     net.cost.bytes = 0;
@@ -34,8 +37,8 @@ async function quietCostOf(nodes: number): Promise<Cost> {
   return { messages: net.cost.messages / nodes / 10, bytes: net.cost.bytes / nodes / 10 };
 }
 
-/** Runs a cluster whose nodes have found each other. */
-async function running(
+/** Starts all nodes, waits until they have found each other, and runs the scenario. */
+async function runCluster(
   net: GossipNet,
   scenario: (host: (id: string) => Host) => Promise<void>,
 ): Promise<void> {
@@ -58,34 +61,34 @@ describe('membership', () => {
         expect(net.agrees).toBe(true);
         await net.pass(5);
         expect(net.agrees).toBe(true);
-        expect(servingStatesOf(net.hosts)).toEqual([]);
+        expect(listReportedStatuses(net.hosts)).toEqual([]);
       });
     },
   );
 
   test.for([3, 10, 100])(
-    'of %i nodes the death of one is known to all within the bound, and its return at once',
+    'of %i nodes reflects the death of one within the bound, and its return at once',
     (nodes) => {
       const net = new GossipNet({ nodes });
-      return running(net, async (host) => {
+      return runCluster(net, async (host) => {
         host('n2').kill();
         const least = computeSuspicionRounds(nodes);
         const rounds = await net.roundsUntil(
-          () => net.opinions('n2').join() === 'dead',
+          () => net.statusesOf('n2').join() === 'dead',
           least + DETECTION_SLACK_ROUNDS,
         );
         expect(rounds).toBeGreaterThanOrEqual(least);
         expect(net.agrees).toBe(true);
         host('n2').start();
         await net.roundsUntil(() => net.agrees, 3);
-        expect(host('n1').servingStates.get('n2')).toBe('alive');
+        expect(host('n1').reportedStatuses.get('n2')).toBe('alive');
       });
     },
   );
 
   test('of a node that was cut off recovers soon after it is connected again', () => {
     const net = new GossipNet({ nodes: 30 });
-    return running(net, async () => {
+    return runCluster(net, async () => {
       const half = net.hosts.filter((_, index) => index % 2 === 0).map(({ id }) => id);
       net.isolate(half);
       await net.pass(40);
@@ -100,13 +103,13 @@ describe('membership', () => {
 
   test('recovers when the whole cluster restarts at once', () => {
     const net = new GossipNet({ nodes: 10 });
-    return running(net, async () => {
+    return runCluster(net, async () => {
       for (const host of net.hosts) host.kill();
       await net.pass(3);
       net.startAll();
       await net.roundsUntil(() => net.agrees, 1);
       await net.pass(10);
-      expect(servingStatesOf(net.hosts)).toEqual([]);
+      expect(listReportedStatuses(net.hosts)).toEqual([]);
     });
   });
 });
@@ -116,7 +119,7 @@ describe('nobody is declared dead', () => {
     { nodes: 3, rounds: 1_800 },
     { nodes: 10, rounds: 300 },
     { nodes: 100, rounds: 20 },
-  ])('where every twentieth message is lost: $nodes nodes, $rounds rounds', ({ nodes, rounds }) => {
+  ])('if every twentieth message is lost ($nodes nodes, $rounds rounds)', ({ nodes, rounds }) => {
     const net = new GossipNet({ nodes, lossChance: 0.05, seed: 7 });
     return net.run(async () => {
       net.startAll();
@@ -127,38 +130,38 @@ describe('nobody is declared dead', () => {
     });
   });
 
-  test('when one direction between two nodes is cut: they are not even suspected', () => {
+  test('or even suspected if one direction between two nodes is cut', () => {
     const net = new GossipNet({ nodes: 5 });
-    return running(net, async () => {
+    return runCluster(net, async () => {
       net.cut('n1', 'n2');
       await net.pass(60);
       expect(net.agrees).toBe(true);
-      expect(servingStatesOf(net.hosts)).toEqual([]);
+      expect(listReportedStatuses(net.hosts)).toEqual([]);
     });
   });
 
   test('by a node that continues after a long pause', () => {
     const net = new GossipNet({ nodes: 10 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       host('n3').pause();
       await net.pass(40.4);
-      expect(net.opinions('n3')).toEqual(['dead']);
+      expect(net.statusesOf('n3')).toEqual(['dead']);
       const before = net.deaths.length;
       host('n3').resume();
       await net.roundsUntil(() => net.agrees, 3);
       await net.pass(20);
       expect(net.agrees).toBe(true);
       expect(net.deaths.slice(before)).toEqual([]);
-      expect(servingStatesOf([host('n3')])).toEqual([]);
+      expect(listReportedStatuses([host('n3')])).toEqual([]);
     });
   });
 
-  test('when it was paused for less than the time of a suspicion: it refutes that', () => {
+  test('if a node is paused for less than a suspicion lasts, because it refutes the suspicion', () => {
     const net = new GossipNet({ nodes: 10 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       const generation = host('n1').belief('n3').generation;
       host('n3').pause();
-      await net.roundsUntil(() => net.opinions('n3').join() === 'suspect', 4);
+      await net.roundsUntil(() => net.statusesOf('n3').join() === 'suspect', 4);
       host('n3').resume();
       await net.roundsUntil(() => net.agrees, 3);
       expect(net.deaths).toEqual([]);
@@ -168,13 +171,13 @@ describe('nobody is declared dead', () => {
 
   test('when wall clocks jump', () => {
     const net = new GossipNet({ nodes: 5 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       for (const skewMs of [3_600_000, -3_600_000, 0]) {
         host('n2').clock.setSkew(skewMs);
         await net.pass(8);
       }
       expect(net.agrees).toBe(true);
-      expect(servingStatesOf(net.hosts)).toEqual([]);
+      expect(listReportedStatuses(net.hosts)).toEqual([]);
     });
   });
 });
@@ -182,7 +185,7 @@ describe('nobody is declared dead', () => {
 describe('a node that comes back', () => {
   test('before it was missed is known as restarted, even if its clock went back', () => {
     const net = new GossipNet({ nodes: 5 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       const before = host('n1').belief('n4').generation;
       host('n4').kill();
       host('n4').clock.setSkew(-600_000);
@@ -196,7 +199,7 @@ describe('a node that comes back', () => {
 
   test('at another address is found there, also by nodes whose addresses it does not know', () => {
     const net = new GossipNet({ nodes: 10 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       const n4 = host('n4');
       n4.kill();
       n4.address = 'n4.2:7101';
@@ -213,7 +216,7 @@ describe('a node that comes back', () => {
 
   test('with a member list full of wrong addresses finds the others through a seed', () => {
     const net = new GossipNet({ nodes: 3, seedsOf: () => ['nowhere:2', 'n2.1:7101'] });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       const n3 = host('n3');
       n3.kill();
       n3.address = 'n3.2:7101';
@@ -224,10 +227,10 @@ describe('a node that comes back', () => {
     });
   });
 
-  test('is found through a seed by nodes that reach each other, but not it', () => {
+  test('is found through a seed by nodes that reach each other, but do not know its address', () => {
     const seeds = ['nowhere:1', 'nowhere:2', 'nowhere:3', 'nowhere:4', 'n3.2:7101'];
     const net = new GossipNet({ nodes: 3, seedsOf: (id) => (id === 'n3' ? [] : seeds) });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       const n3 = host('n3');
       n3.kill();
       n3.address = 'n3.2:7101';
@@ -252,25 +255,25 @@ describe('the cost of gossip', () => {
 
 test('a member that does not answer is still pinged in every round', () => {
   const net = new GossipNet({ nodes: 3 });
-  return running(net, async (host) => {
+  return runCluster(net, async (host) => {
     host('n2').pause();
     await net.pass(10);
     net.cost.messages = 0;
     await net.pass(10);
-    // The two others ping each other and are answered. They also ping the silent one.
+    // The two other nodes ping each other and are answered. Each also pings the paused node.
     expect(net.cost.messages).toBe(10 * (2 * 2 + 2));
   });
 });
 
 describe('what requests assume about a member', () => {
-  test('follows first-hand knowledge: one that answers a request is alive again at once', () => {
+  test('follows direct observation: a member that answers a request is alive again at once', () => {
     const net = new GossipNet({ nodes: 3 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       net.isolate(['n2']);
-      await net.roundsUntil(() => host('n1').servingStates.get('n2') === 'suspect', 3);
+      await net.roundsUntil(() => host('n1').reportedStatuses.get('n2') === 'suspect', 3);
       net.heal();
       host('n1').gossip?.recordResponse('n2');
-      expect(host('n1').servingStates.get('n2')).toBe('alive');
+      expect(host('n1').reportedStatuses.get('n2')).toBe('alive');
       expect(host('n1').belief('n2').status).toBe('suspect');
       // The next ping tells the node of the suspicion, and it refutes it.
       await net.pass(1);
@@ -278,23 +281,23 @@ describe('what requests assume about a member', () => {
     });
   });
 
-  test('does not follow a rumour of its death while its link still works', () => {
+  test('ignores an update that declares it dead while its connection still works', () => {
     const net = new GossipNet({ nodes: 3 });
-    return running(net, async (host) => {
+    return runCluster(net, async (host) => {
       const told: GossipUpdate = { ...host('n1').belief('n2'), status: 'dead' };
       host('n1').gossip?.handlePing({ from: 'n3', gossipUpdates: [told] });
       expect(host('n1').belief('n2').status).toBe('dead');
-      expect(host('n1').servingStates.get('n2')).toBe('suspect');
+      expect(host('n1').reportedStatuses.get('n2')).toBe('suspect');
       await net.pass(0.1);
       expect(host('n1').belief('n2').status).toBe('alive');
-      expect(host('n1').servingStates.get('n2')).toBe('alive');
+      expect(host('n1').reportedStatuses.get('n2')).toBe('alive');
     });
   });
 });
 
-test('rumours about unknown nodes are not passed on', () => {
+test('updates about unknown nodes are not passed on', () => {
   const net = new GossipNet({ nodes: 3 });
-  return running(net, async (host) => {
+  return runCluster(net, async (host) => {
     const stranger: GossipUpdate = {
       nodeId: 'n9',
       address: 'n9:1',
@@ -309,9 +312,9 @@ test('rumours about unknown nodes are not passed on', () => {
   });
 });
 
-test('beliefs report their age', () => {
+test("a member's status is reported with its age", () => {
   const net = new GossipNet({ nodes: 3 });
-  return running(net, async (host) => {
+  return runCluster(net, async (host) => {
     const of = (id: string) =>
       host('n1')
         .gossip?.memberStatuses()
@@ -327,7 +330,7 @@ test('beliefs report their age', () => {
 
 test('a node that has stopped sends nothing more', () => {
   const net = new GossipNet({ nodes: 3 });
-  return running(net, async () => {
+  return runCluster(net, async () => {
     for (const { gossip } of net.hosts) await gossip?.stop();
     await net.pass(2);
     net.cost.messages = 0;

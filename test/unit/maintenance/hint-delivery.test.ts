@@ -1,3 +1,5 @@
+// Hinted handoff from a real replica, the holder, to a target in memory, n2.
+
 import { describe, expect, test } from 'vitest';
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
@@ -20,12 +22,13 @@ import {
 } from '../replica/fixtures.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
+/** How often the delivery retries its hints. */
 const POLL_MS = 500;
 
 /** A target that counts the records in flight to it, and refuses keys when told. */
 class Target extends MemoryPeer {
-  underWay = 0;
-  most = 0;
+  inFlight = 0;
+  maxInFlight = 0;
   readonly arrived: string[] = [];
   readonly horizons: Uint8Array[] = [];
   refusal: ((key: string) => ReplicaFailure | undefined) | undefined;
@@ -34,7 +37,7 @@ class Target extends MemoryPeer {
     const key = toLatin1(call.key);
     this.arrived.push(key);
     this.horizons.push(call.horizon);
-    this.most = Math.max(this.most, ++this.underWay);
+    this.maxInFlight = Math.max(this.maxInFlight, ++this.inFlight);
     const { refusal } = this;
     super.apply(
       {
@@ -42,7 +45,7 @@ class Target extends MemoryPeer {
         key: call.key,
         record: call.record,
         onApplied: (_, answer) => {
-          this.underWay--;
+          this.inFlight--;
           call.onApplied(slot, refusal?.(key) ?? answer);
         },
       },
@@ -56,7 +59,7 @@ interface World extends TestReplica {
   readonly delivery: HintDelivery;
   busy: boolean;
   /** What the log says about deliveries. */
-  readonly told: readonly string[];
+  readonly logged: readonly string[];
 }
 
 async function worldOn(opener: StoreOpener): Promise<World> {
@@ -64,8 +67,8 @@ async function worldOn(opener: StoreOpener): Promise<World> {
   const { replica } = await openTestReplica(opener, {}, time);
   const target = new Target('n2', time);
   target.connected = false;
-  const told: string[] = [];
-  const world = { time, replica, target, busy: false, told };
+  const logged: string[] = [];
+  const world = { time, replica, target, busy: false, logged };
   const delivery = new HintDelivery({
     holder: replica,
     peerOf: (nodeId) => (nodeId === 'n2' ? target : undefined),
@@ -73,13 +76,13 @@ async function worldOn(opener: StoreOpener): Promise<World> {
     busy: () => world.busy,
     clock: time.clock,
     timers: time.timers,
-    log: { ...silentLog, info: (_: object, said: string) => void told.push(said) },
+    log: { ...silentLog, info: (_: object, message: string) => void logged.push(message) },
   });
   delivery.start();
   return Object.assign(world, { delivery });
 }
 
-/** Writes `count` records here that the target misses. */
+/** Stores `count` records on the holder, with hints that the target has missed them. */
 async function miss(world: World, count: number): Promise<string[]> {
   const { replica, time } = world;
   const keys = Array.from({ length: count }, (_, i) => `key ${i}`);
@@ -100,7 +103,8 @@ function connect({ target, delivery }: World): void {
   delivery.onConnected('n2');
 }
 
-async function hintsOn({ time, replica }: World, opener: StoreOpener): Promise<number> {
+/** Closes the replica, and returns the number of hints on its disk. */
+async function countStoredHints({ time, replica }: World, opener: StoreOpener): Promise<number> {
   const closed = replica.close();
   await time.runReady();
   await closed;
@@ -113,7 +117,7 @@ async function hintsOn({ time, replica }: World, opener: StoreOpener): Promise<n
 }
 
 describe('a target that is back', () => {
-  test('receives the present records, and no hints are left in memory or on disk', async () => {
+  test('receives the current records, and no hints are left in memory or on disk', async () => {
     const opener = createMemoryStoreOpener();
     const world = await worldOn(opener);
     const { replica, target, time } = world;
@@ -128,8 +132,8 @@ describe('a target that is back', () => {
     expect(replica.hints.status()).toEqual({ hinted: [], delivered: 300, dropped: 0 });
     await miss(world, 3);
     await time.advance(POLL_MS);
-    expect(world.told).toEqual(['n2 has received the 300 keys that it missed']);
-    expect(await hintsOn(world, opener)).toBe(0);
+    expect(world.logged).toEqual(['n2 has received the 300 keys that it missed']);
+    expect(await countStoredHints(world, opener)).toBe(0);
   });
 
   test('keeps a record that is newer', async () => {
@@ -150,7 +154,7 @@ describe('a target that is back', () => {
     await miss(world, 1);
     connect(world);
     await time.advance(20);
-    expect(target.underWay).toBe(1);
+    expect(target.inFlight).toBe(1);
     await applyOne(world, bytes('key 0'), recordOf(bytes('key 0'), 60));
     replica.hints.mark('n2', bytes('key 0'));
     await time.advance(2 * POLL_MS);
@@ -174,8 +178,8 @@ describe('the hint holder', () => {
     const world = await worldOn(disk);
     const { target, time } = world;
     await miss(world, 2);
-    // From now on the disk of the holder fails. The target has the records, but the hints still
-    // exist.
+    // From now on, the holder's disk hangs. The target gets the records, but the hints stay on
+    // disk.
     disk.commitGate = new Promise(() => {});
     connect(world);
     await time.advance(POLL_MS);
@@ -238,7 +242,7 @@ describe('a target that refuses', () => {
     'TIMED_OUT',
     'STORE_FAILED',
     'PLACEMENT_CHANGED',
-  ] as const)('for a temporary reason, %s, gets everything later', async (code) => {
+  ] as const)('for the temporary reason %s gets everything later', async (code) => {
     const world = await worldOn(createMemoryStoreOpener());
     const { target, replica, time } = world;
     await miss(world, 100);
@@ -250,14 +254,14 @@ describe('a target that refuses', () => {
       delivered: 0,
       dropped: 0,
     });
-    // The target is asked a few times a second, with a few records.
+    // The target is asked at most six times, each time with the minimum window of 16 records.
     expect(target.arrived.length).toBeLessThanOrEqual(6 * 16);
     target.refusal = undefined;
     await time.advance(2 * POLL_MS);
     expect(replica.hints.hinted).toBe(0);
   });
 
-  test('because of a tombstone GC horizon loses its hint', async () => {
+  test('a record because of a horizon is not sent that record again', async () => {
     const world = await worldOn(createMemoryStoreOpener());
     const { target, replica, time } = world;
     await miss(world, 3);
@@ -288,7 +292,7 @@ describe('a target that refuses', () => {
   });
 });
 
-describe('the pace', () => {
+describe('the number of records in flight', () => {
   test('grows up to a bound if the target answers quickly', async () => {
     const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
@@ -296,32 +300,35 @@ describe('the pace', () => {
     await miss(world, 2_000);
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 1_000);
-    expect(target.most).toBeGreaterThan(100);
-    expect(target.most).toBeLessThanOrEqual(512);
+    expect(target.maxInFlight).toBeGreaterThan(100);
+    expect(target.maxInFlight).toBeLessThanOrEqual(512);
   });
 
-  test.each([false, true])('grows with the distance of the target; busy: %s', async (busy) => {
-    const world = await worldOn(createMemoryStoreOpener());
-    const { target, time, replica } = world;
-    target.delayMs = () => 120;
-    world.busy = busy;
-    await miss(world, 10_000);
-    connect(world);
-    await time.until(() => replica.hints.hinted === 0, 12 * 120);
-    expect(target.most).toBeGreaterThan(2_000);
-  });
+  test.each([false, true])(
+    'grows with the distance of the target (node busy: %s)',
+    async (busy) => {
+      const world = await worldOn(createMemoryStoreOpener());
+      const { target, time, replica } = world;
+      target.delayMs = () => 120;
+      world.busy = busy;
+      await miss(world, 10_000);
+      connect(world);
+      await time.until(() => replica.hints.hinted === 0, 12 * 120);
+      expect(target.maxInFlight).toBeGreaterThan(2_000);
+    },
+  );
 
-  test('does not take a slow disk of a near target for distance', async () => {
+  test('stays at the minimum of 16 for a nearby target with a slow disk', async () => {
     const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
     Object.assign(target, { roundTripMs: 1, delayMs: () => 150 });
     await miss(world, 200);
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 20_000);
-    expect(target.most).toBe(16);
+    expect(target.maxInFlight).toBe(16);
   });
 
-  test('stays at the minimum if the target answers more slowly than it can', async () => {
+  test('stays at the minimum if the target becomes much slower than its first answer', async () => {
     const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
     let calls = 0;
@@ -330,10 +337,10 @@ describe('the pace', () => {
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 20_000);
     // The quick answer has made room for one more.
-    expect(target.most).toBeLessThanOrEqual(17);
+    expect(target.maxInFlight).toBeLessThanOrEqual(17);
   });
 
-  test('includes rests and fewer records in flight while the node serves requests', async () => {
+  test('is limited, and delivery pauses, while the node serves requests', async () => {
     const worlds = [
       await worldOn(createMemoryStoreOpener()),
       await worldOn(createMemoryStoreOpener()),
@@ -353,7 +360,7 @@ describe('the pace', () => {
     const [quietMs, busyMs] = took as [number, number];
     expect(busyMs).toBeGreaterThan(1.2 * quietMs);
     expect(busyMs).toBeLessThan(1_000);
-    expect(worlds[1]?.target.most).toBeLessThanOrEqual(256);
+    expect(worlds[1]?.target.maxInFlight).toBeLessThanOrEqual(256);
   });
 });
 

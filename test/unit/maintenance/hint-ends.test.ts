@@ -1,3 +1,6 @@
+// Edge cases of hinted handoff: when a hint is kept or dropped, and how a coordinator passes hints
+// to the replica that holds them. The holder is n1, and the target, which missed the writes, is n2.
+
 import { describe, expect, test } from 'vitest';
 import type { ErrorCode } from '../../../src/core/errors.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
@@ -10,9 +13,10 @@ import { MemoryPeer } from '../coordinator/memory-peer.js';
 import { bytes, recordOf } from '../replica/fixtures.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
+/** How often the delivery retries its hints. */
 const POLL_MS = 500;
 
-/** A replica that fails all calls while it is told to. */
+/** A replica that answers all calls with `failure` while that is set. */
 class Replica extends MemoryPeer {
   failure: ReplicaFailure | undefined;
   problem: string | undefined;
@@ -33,7 +37,11 @@ class Replica extends MemoryPeer {
   }
 }
 
-async function delivering(shares = true) {
+/**
+ * Starts a delivery. `miss(count)` stores that many records with hints for the target. With
+ * `shares` false, the two nodes are no longer replicas of the same keys.
+ */
+async function startDelivery(shares = true) {
   const time = createVirtualTime();
   const { clock, timers } = time;
   const store = await createMemoryStoreOpener().open();
@@ -45,7 +53,7 @@ async function delivering(shares = true) {
   });
   hints.start();
   const holder = Object.assign(new Replica('n1', time), { hints });
-  const told: string[] = [];
+  const logged: string[] = [];
   const peers = { target: new Replica('n2', time) };
   const delivery = new HintDelivery({
     holder,
@@ -55,7 +63,7 @@ async function delivering(shares = true) {
     busy: () => false,
     clock,
     timers,
-    log: { ...silentLog, info: (_: object, said: string) => void told.push(said) },
+    log: { ...silentLog, info: (_: object, message: string) => void logged.push(message) },
   });
   delivery.start();
   await time.runReady();
@@ -67,31 +75,114 @@ async function delivering(shares = true) {
     }
   }
 
-  return { time, hints, holder, peers, delivery, told, miss };
+  return { time, hints, holder, peers, delivery, logged, miss };
 }
 
 describe('a hint', () => {
-  test.each<['holder' | 'target', ReplicaFailure['kind'], ErrorCode, boolean, string]>([
-    ['target', 'refused', 'OVERLOADED', true, 'kept'],
-    ['target', 'refused', 'STORE_FAILED', true, 'kept'],
-    ['target', 'refused', 'REFUSED', true, 'dropped'],
-    ['target', 'failed', 'INTERNAL', true, 'kept'],
-    ['target', 'refused', 'OVERLOADED', false, 'dropped'],
-    ['holder', 'refused', 'OVERLOADED', true, 'kept'],
-    ['holder', 'refused', 'STORE_FAILED', true, 'dropped'],
-    ['holder', 'failed', 'RECORD_CORRUPT', true, 'dropped'],
-  ])('whose %s says %s, %s, with a shared key: %s, is %s', async (who, kind, code, shares, end) => {
-    const { time, hints, holder, peers, delivery, miss } = await delivering(shares);
+  test.each<
+    [
+      string,
+      {
+        failingReplica: 'holder' | 'target';
+        kind: ReplicaFailure['kind'];
+        code: ErrorCode;
+        sharesKey: boolean;
+        expected: 'kept' | 'dropped';
+      },
+    ]
+  >([
+    [
+      'is kept if its target is overloaded',
+      {
+        failingReplica: 'target',
+        kind: 'refused',
+        code: 'OVERLOADED',
+        sharesKey: true,
+        expected: 'kept',
+      },
+    ],
+    [
+      "is kept if its target's disk has failed",
+      {
+        failingReplica: 'target',
+        kind: 'refused',
+        code: 'STORE_FAILED',
+        sharesKey: true,
+        expected: 'kept',
+      },
+    ],
+    [
+      'is dropped if its target refuses the record itself',
+      {
+        failingReplica: 'target',
+        kind: 'refused',
+        code: 'REFUSED',
+        sharesKey: true,
+        expected: 'dropped',
+      },
+    ],
+    [
+      'is kept if the call to its target fails',
+      {
+        failingReplica: 'target',
+        kind: 'failed',
+        code: 'INTERNAL',
+        sharesKey: true,
+        expected: 'kept',
+      },
+    ],
+    [
+      'is dropped if its target no longer replicates the key',
+      {
+        failingReplica: 'target',
+        kind: 'refused',
+        code: 'OVERLOADED',
+        sharesKey: false,
+        expected: 'dropped',
+      },
+    ],
+    [
+      'is kept if its holder is too busy to read the record',
+      {
+        failingReplica: 'holder',
+        kind: 'refused',
+        code: 'OVERLOADED',
+        sharesKey: true,
+        expected: 'kept',
+      },
+    ],
+    [
+      "is dropped if its holder's disk cannot read this one record",
+      {
+        failingReplica: 'holder',
+        kind: 'refused',
+        code: 'STORE_FAILED',
+        sharesKey: true,
+        expected: 'dropped',
+      },
+    ],
+    [
+      'is dropped if its record is corrupt',
+      {
+        failingReplica: 'holder',
+        kind: 'failed',
+        code: 'RECORD_CORRUPT',
+        sharesKey: true,
+        expected: 'dropped',
+      },
+    ],
+  ])('%s', async (_, { failingReplica, kind, code, sharesKey, expected }) => {
+    const { time, hints, holder, peers, delivery, miss } = await startDelivery(sharesKey);
     miss(1);
-    (who === 'holder' ? holder : peers.target).failure = { kind, code, message: '' };
+    (failingReplica === 'holder' ? holder : peers.target).failure = { kind, code, message: '' };
     delivery.onConnected('n2');
     await time.advance(1);
-    expect([hints.hinted, hints.status().dropped]).toEqual(end === 'kept' ? [1, 0] : [0, 1]);
+    expect([hints.hinted, hints.status().dropped]).toEqual(expected === 'kept' ? [1, 0] : [0, 1]);
     expect(holder.calls).toBe(1);
   });
 
   test('is kept if it cannot be read because the whole disk has failed', async () => {
-    const { time, hints, holder, delivery, miss } = await delivering();
+    const { time, hints, holder, delivery, miss } = await startDelivery();
     miss(1);
     holder.failure = { kind: 'refused', code: 'STORE_FAILED', message: '' };
     delivery.onConnected('n2');
@@ -101,7 +192,7 @@ describe('a hint', () => {
   });
 
   test('is not sent once the delivery has stopped', async () => {
-    const { time, peers, delivery, miss } = await delivering();
+    const { time, peers, delivery, miss } = await startDelivery();
     miss(1);
     delivery.onConnected('n2');
     await delivery.stop();
@@ -109,8 +200,8 @@ describe('a hint', () => {
     expect(peers.target.calls).toBe(0);
   });
 
-  test('goes to the present peer of its target', async () => {
-    const { time, hints, peers, miss } = await delivering();
+  test("is sent over the current connection if the target's connection was replaced", async () => {
+    const { time, hints, peers, miss } = await startDelivery();
     peers.target.connected = false;
     miss(1);
     await time.advance(POLL_MS);
@@ -122,21 +213,27 @@ describe('a hint', () => {
 
 describe('a target', () => {
   test.each([
-    ['that has reconnected gets few records at first', true, 16],
-    ['that stayed connected gets as many as before', false, 30],
-  ])('%s', async (_, isNew, atOnce) => {
-    const { time, peers, delivery, miss } = await delivering();
+    [
+      'that has reconnected is sent only the minimum window of records at first',
+      { hasReconnected: true, recordsInFlight: 16 },
+    ],
+    [
+      'that stayed connected keeps its larger window',
+      { hasReconnected: false, recordsInFlight: 30 },
+    ],
+  ])('%s', async (_, { hasReconnected, recordsInFlight }) => {
+    const { time, peers, delivery, miss } = await startDelivery();
     miss(30);
     await time.advance(POLL_MS);
     Object.assign(peers.target, { calls: 0, delayMs: () => 10 * POLL_MS });
     miss(30);
-    if (isNew) delivery.onConnected('n2');
+    if (hasReconnected) delivery.onConnected('n2');
     await time.advance(POLL_MS);
-    expect(peers.target.calls).toBe(atOnce);
+    expect(peers.target.calls).toBe(recordsInFlight);
   });
 
-  test('is said to have caught up once after it came back, and only if it got something', async () => {
-    const { time, hints, delivery, told, miss } = await delivering();
+  test('is logged as caught up once per reconnection, and only if it received a key', async () => {
+    const { time, hints, delivery, logged, miss } = await startDelivery();
     hints.mark('n2', bytes('deleted'));
     delivery.onConnected('n2');
     for (const isBack of [false, true, false]) {
@@ -145,13 +242,17 @@ describe('a target', () => {
       if (isBack) delivery.onConnected('n2');
     }
     await time.advance(POLL_MS);
-    expect(told).toEqual(['n2 has received the 2 keys that it missed']);
+    expect(logged).toEqual(['n2 has received the 2 keys that it missed']);
   });
 });
 
-function asking() {
+/**
+ * Returns a coordinator's queue of hints for another holder, whose requests take 50 ms. `keep` adds
+ * a hint with a key of the given size.
+ */
+function createHintHolders() {
   const time = createVirtualTime();
-  /** Such as `10 ms: 2 keys, for 5000 ms`. */
+  /** The requests that were sent, such as `10 ms: 2 keys, for 5000 ms`. */
   const asked: string[] = [];
   const ask = (_: string, { keys }: { keys: unknown[] }, deadlineMs: number) => {
     const nowMs = time.clock.monotonicMs();
@@ -164,9 +265,10 @@ function asking() {
   return { time, holders, asked, keep };
 }
 
-describe('keys for another hint holder', () => {
-  test('go in one request at a time', async () => {
-    const { time, asked, keep } = asking();
+describe('hints for another holder', () => {
+  test('are sent in batches, with one request in flight at a time', async () => {
+    const { time, asked, keep } = createHintHolders();
+    // A batch waits 10 ms for more hints. The second and third hint wait for the first request.
     for (const pauseMs of [20, 20, 160, 100]) {
       keep();
       await time.advance(pauseMs);
@@ -175,15 +277,15 @@ describe('keys for another hint holder', () => {
     expect(asked).toEqual(sent.map((text) => `${text} keys, for 5000 ms`));
   });
 
-  test('go in requests of at most 1 MiB', async () => {
-    const { time, asked, keep } = asking();
+  test('are sent in requests of at most 1 MiB', async () => {
+    const { time, asked, keep } = createHintHolders();
     for (const size of [512 * 1024, 512 * 1024, 1]) keep(size);
     await time.advance(100);
     expect(asked).toEqual(['10 ms: 2 keys, for 5000 ms', '60 ms: 1 keys, for 5000 ms']);
   });
 
-  test('take no room once they are sent', async () => {
-    const { time, holders, keep } = asking();
+  test('no longer count toward the limit of 10,000 once they are sent', async () => {
+    const { time, holders, keep } = createHintHolders();
     keep();
     await time.advance(100);
     for (let i = 0; i <= 10_000; i++) keep();
@@ -191,7 +293,7 @@ describe('keys for another hint holder', () => {
   });
 
   test('are not sent after a stop', async () => {
-    const { time, holders, asked, keep } = asking();
+    const { time, holders, asked, keep } = createHintHolders();
     keep();
     holders.stop();
     keep();

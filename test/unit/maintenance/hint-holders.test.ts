@@ -49,7 +49,7 @@ async function world() {
 }
 
 describe('a coordinator that does not store a key', () => {
-  test('asks a replica that does to keep the hints, many at once', async () => {
+  test('asks a replica of the key to keep the hints, in batches', async () => {
     const { replica, time, holders, asked } = await world();
     for (let i = 0; i < 1_000; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
     holders.keepHint('n1', 'n3', bytes('other'));
@@ -71,7 +71,7 @@ describe('a coordinator that does not store a key', () => {
     expect(holders.dropped).toBe(2);
   });
 
-  test('holds a bounded number of keys', async () => {
+  test('queues at most 10,000 hints, and counts the rest as dropped', async () => {
     const { replica, time, holders } = await world();
     for (let i = 0; i < 10_005; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
     await time.advance(1_000);

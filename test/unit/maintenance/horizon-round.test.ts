@@ -1,3 +1,6 @@
+// Tombstone GC with three real replicas, in rounds that n1 leads. A round's report counts the
+// partitions that it `voted` on, and those whose horizon it `moved`.
+
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../../src/core/cluster/placement.js';
@@ -20,7 +23,7 @@ const PARTITION = partitionOf(hashKey(bytes(KEY), false));
 /** Longer than any horizon stays behind the clock. */
 const LATER_MS = 10 * 60_000;
 
-/** Rounds run only when the test starts them. */
+/** The interval between rounds: so long that they normally run only when the test starts them. */
 const SELDOM_MS = 1_000 * LATER_MS;
 
 /** Every partition has the same replicas in the same order. */
@@ -41,7 +44,7 @@ interface Cluster {
   readonly three: ThreeReplicas;
   readonly rounds: HorizonRounds;
   /** The peers from the first node to the others. */
-  readonly ways: readonly [FarPeer, FarPeer];
+  readonly peers: readonly [FarPeer, FarPeer];
   readonly logged: readonly string[];
   quarantined: boolean;
   run(): Promise<HorizonRoundReport>;
@@ -57,7 +60,7 @@ async function createCluster(
   for (const [node, records] of held.entries()) await three.hold(node, records);
   await three.time.advance(LATER_MS);
   const self = three.of(0);
-  const ways = [three.far(1), three.far(2)] as const;
+  const peers = [three.far(1), three.far(2)] as const;
   const { clock, timers } = three.time;
   const log = recordLog();
   const rounds = new HorizonRounds({
@@ -66,7 +69,7 @@ async function createCluster(
       ...three.ports(0),
       markBusy: () => self.treeRpcs.beginOwnComparison(),
     }),
-    peerOf: (id) => (id === 'n1' ? self : ways[Number(id.slice(1)) - 2]),
+    peerOf: (id) => (id === 'n1' ? self : peers[Number(id.slice(1)) - 2]),
     placement: () => placement,
     memberStatuses: () => [],
     allMembersHave: () => true,
@@ -83,7 +86,7 @@ async function createCluster(
   const cluster: Cluster = {
     three,
     rounds,
-    ways,
+    peers,
     logged: log.lines,
     quarantined: false,
     async run() {
@@ -143,7 +146,7 @@ describe('a horizon round', () => {
 
   test('moves no horizon while a replica cannot be reached', async () => {
     const cluster = await createCluster(all([deleted(KEY, 1)]));
-    const [, far] = cluster.ways;
+    const [, far] = cluster.peers;
     far.connected = false;
     expect(await cluster.run()).toMatchObject({ voted: 0 });
     far.connected = true;
@@ -160,7 +163,7 @@ describe('a horizon round', () => {
 
   test('finishes an earlier vote', async () => {
     const cluster = await createCluster(all([deleted(KEY, 1)]));
-    const [, far] = cluster.ways;
+    const [, far] = cluster.peers;
     far.failing = failOn('commit-horizon');
     expect(await cluster.run()).toMatchObject({ voted: 1, moved: 0 });
     expect(cluster.records()).toEqual([0, 0, 1]);
@@ -176,9 +179,9 @@ describe('a horizon round', () => {
 
   test('does not commit a horizon if a copy arrived after the comparison', async () => {
     const cluster = await createCluster(all([deleted(KEY, 1)]));
-    const [near] = cluster.ways;
+    const [near] = cluster.peers;
     let late: Promise<void> | undefined;
-    near.twist = (kind, _, reply) => {
+    near.alterReply = (kind, _, reply) => {
       // The last comparison with this replica has been sent.
       if (kind === 'digests') late ??= cluster.three.hold(1, [deleted(KEY, 2)]);
       return reply;
@@ -191,15 +194,18 @@ describe('a horizon round', () => {
     expect(cluster.records()).toEqual([0, 0, 0]);
   });
 
-  test.each([1, 2])('is run by the next replica if %i before it run none', async (before) => {
-    const order = [1, 2].toSpliced(before, 0, 0);
-    const cluster = await createCluster(all([deleted(KEY, 1)]), placementOf(order));
-    expect(await cluster.run()).toMatchObject({ voted: 0 });
-    await cluster.three.time.advance(before * 9 * SELDOM_MS);
-    expect(cluster.records()).toEqual([1, 1, 1]);
-    await cluster.three.time.advance(before * 3 * SELDOM_MS);
-    expect(cluster.records()).toEqual([0, 0, 0]);
-  });
+  test.each([1, 2])(
+    'is run by a later replica after a delay if the %i before it in the preference list run none',
+    async (before) => {
+      const order = [1, 2].toSpliced(before, 0, 0);
+      const cluster = await createCluster(all([deleted(KEY, 1)]), placementOf(order));
+      expect(await cluster.run()).toMatchObject({ voted: 0 });
+      await cluster.three.time.advance(before * 9 * SELDOM_MS);
+      expect(cluster.records()).toEqual([1, 1, 1]);
+      await cluster.three.time.advance(before * 3 * SELDOM_MS);
+      expect(cluster.records()).toEqual([0, 0, 0]);
+    },
+  );
 
   test('is not run by a node whose clock is wrong', async () => {
     const cluster = await createCluster(all([deleted(KEY, 1)]));
@@ -210,10 +216,10 @@ describe('a horizon round', () => {
 });
 
 test.each(['horizons', 'promise-horizon', 'digests', 'seal-horizon'] as const)(
-  'a failed "%s" request is reported as an obstacle',
+  'a failed "%s" request is reported as the reason why a horizon waits',
   async (kind) => {
     const cluster = await createCluster(all([deleted(KEY, 0)]));
-    cluster.ways[0].failing = failOn(kind);
+    cluster.peers[0].failing = failOn(kind);
     expect(await cluster.run()).toEqual({
       voted: 1,
       moved: kind === 'horizons' ? 1 : 0,
@@ -222,10 +228,10 @@ test.each(['horizons', 'promise-horizon', 'digests', 'seal-horizon'] as const)(
   },
 );
 
-test('a lasting obstacle is logged once, and an idle round never', async () => {
+test('a lasting problem is logged once, and an idle round never', async () => {
   const cluster = await createCluster(all([deleted(KEY, 0)]));
   for (const isFailing of [true, true, false, false]) {
-    cluster.ways[0].failing = isFailing ? failOn('promise-horizon') : () => undefined;
+    cluster.peers[0].failing = isFailing ? failOn('promise-horizon') : () => undefined;
     await cluster.run();
   }
   expect(cluster.logged.map((line) => line.split(':')[0])).toEqual([
@@ -236,18 +242,18 @@ test('a lasting obstacle is logged once, and an idle round never', async () => {
 
 test('a round gives up after three comparisons that find differences', async () => {
   const cluster = await createCluster([[deleted(KEY, 0)]]);
-  cluster.ways[0].dropsApplies = true;
+  cluster.peers[0].dropsApplies = true;
   expect(await cluster.run()).toMatchObject({
     moved: 0,
     obstacles: [expect.stringContaining('still differ')],
   });
-  expect(cluster.ways[0].asked.filter((kind) => kind === 'promise-horizon')).toHaveLength(3);
+  expect(cluster.peers[0].asked.filter((kind) => kind === 'promise-horizon')).toHaveLength(3);
 });
 
-test('a busy replica is asked twenty times, with pauses, and the others are then spared', async () => {
+test('a busy replica is asked twenty times, with pauses, and the other replicas are not compared', async () => {
   const cluster = await createCluster(all([deleted(KEY, 0)]));
   const askedMs: number[] = [];
-  cluster.ways[0].twist = (kind, _, reply) => {
+  cluster.peers[0].alterReply = (kind, _, reply) => {
     if (kind === 'digests') askedMs.push(cluster.three.time.clock.monotonicMs());
     return { ...reply, busy: true };
   };
@@ -257,5 +263,5 @@ test('a busy replica is asked twenty times, with pauses, and the others are then
     1.5,
     0,
   );
-  expect(cluster.ways[1].asked).not.toContain('digests');
+  expect(cluster.peers[1].asked).not.toContain('digests');
 });

@@ -1,3 +1,6 @@
+// The cluster identity, with real nodes in virtual time. `misroute(from, to, cluster)` makes the
+// node `from` reach the member `to` of the given cluster instead of its own.
+
 import { describe, expect, test } from 'vitest';
 import { CLUSTER_KEY } from '../../../src/replica/store/meta.js';
 import type { SimDisk } from '../../sim/world/disk.js';
@@ -15,7 +18,7 @@ function identities(cluster: ScriptedCluster, ids = cluster.ids): string[] {
   return [...new Set(ids.map((id) => identityOf(cluster, id)))];
 }
 
-async function started(
+async function startCluster(
   size: number,
   beside?: ScriptedCluster,
   replication = 3,
@@ -23,11 +26,12 @@ async function started(
   const cluster = new ScriptedCluster(size, replication, beside);
   for (const id of cluster.ids) await cluster.start(id);
   await cluster.untilServing(cluster.ids, 2 * SECOND);
-  await agreed(cluster);
+  await expectAgreement(cluster);
   return cluster;
 }
 
-async function agreed(cluster: ScriptedCluster, ids = cluster.ids): Promise<string> {
+/** Waits until the nodes know the cluster identity, checks that they agree, and returns it. */
+async function expectAgreement(cluster: ScriptedCluster, ids = cluster.ids): Promise<string> {
   const isKnown = () => ids.every((id) => identityOf(cluster, id) !== '');
   await cluster.until(isKnown, 5 * SECOND);
   const [identity = '', ...others] = identities(cluster, ids);
@@ -36,14 +40,15 @@ async function agreed(cluster: ScriptedCluster, ids = cluster.ids): Promise<stri
   return identity;
 }
 
-/** A folder as the earlier release leaves it. */
-function withoutIdentity(disk: SimDisk): void {
+/** Removes the identity from a folder, as if a release without identities had written it. */
+function removeIdentity(disk: SimDisk): void {
   const entries = disk.backup();
   entries.delete(textOf(CLUSTER_KEY));
   disk.restore(entries);
 }
 
-async function harmless(a: ScriptedCluster, b: ScriptedCluster): Promise<void> {
+/** Checks that both clusters serve, and that each still has its own value on all nodes. */
+async function expectSeparate(a: ScriptedCluster, b: ScriptedCluster): Promise<void> {
   for (const [cluster, value] of [
     [a, 'of a'],
     [b, 'of b'],
@@ -54,8 +59,8 @@ async function harmless(a: ScriptedCluster, b: ScriptedCluster): Promise<void> {
 }
 
 async function twoClusters(): Promise<[ScriptedCluster, ScriptedCluster]> {
-  const a = await started(3);
-  const b = await started(3, a);
+  const a = await startCluster(3);
+  const b = await startCluster(3, a);
   expect(await a.put('n1', 'k', 'of a')).toBe('stored');
   expect(await b.put('n1', 'k', 'of b')).toBe('stored');
   await a.advance(3 * SECOND);
@@ -74,7 +79,7 @@ describe('the members of a cluster', () => {
   ])(
     'agree on one identity at the first start of %i nodes with %i replicas',
     async (size, replication) => {
-      const cluster = await started(size, undefined, replication);
+      const cluster = await startCluster(size, undefined, replication);
       const identity = identityOf(cluster, 'n1');
       for (const id of cluster.ids) await cluster.stop(id);
       for (const id of cluster.ids) await cluster.start(id);
@@ -82,18 +87,18 @@ describe('the members of a cluster', () => {
     },
   );
 
-  test('agree without a warning of Node.js, even if there are many', async () => {
+  test('agree without a Node.js warning about listeners, even if there are many', async () => {
     const warned: string[] = [];
     const onWarning = ({ message }: Error): void => void warned.push(message);
     process.on('warning', onWarning);
-    await started(16);
+    await startCluster(16);
     await new Promise(setImmediate);
     process.off('warning', onWarning);
     expect(warned).toEqual([]);
   });
 
-  test('tell it to a member that was down, and to one that lost its disk', async () => {
-    const cluster = await started(3);
+  test('tell the identity to a member that lost its disk', async () => {
+    const cluster = await startCluster(3);
     const identity = identityOf(cluster, 'n1');
     await cluster.stop('n3');
     cluster.diskOf('n3').restore();
@@ -102,8 +107,8 @@ describe('the members of a cluster', () => {
     expect(identities(cluster)).toEqual([identity]);
   });
 
-  test('tell it to a member that lost its disk and that an operator trusts, because another one never returns', async () => {
-    const cluster = await started(3);
+  test('tell the identity to an emptied member that an operator trusts, while another member is down', async () => {
+    const cluster = await startCluster(3);
     const identity = identityOf(cluster, 'n1');
     await cluster.stop('n2');
     await cluster.stop('n3');
@@ -115,27 +120,27 @@ describe('the members of a cluster', () => {
   });
 
   test('agree on one identity after an upgrade, even if one member is down', async () => {
-    const cluster = await started(3);
+    const cluster = await startCluster(3);
     for (const id of cluster.ids) await cluster.stop(id);
-    for (const id of cluster.ids) withoutIdentity(cluster.diskOf(id));
+    for (const id of cluster.ids) removeIdentity(cluster.diskOf(id));
     await cluster.start('n1');
     await cluster.start('n2');
     await cluster.untilServing(['n1', 'n2'], 5 * SECOND);
-    const identity = await agreed(cluster, ['n1', 'n2']);
+    const identity = await expectAgreement(cluster, ['n1', 'n2']);
     await cluster.stop('n2');
     await cluster.start('n3');
     await cluster.untilServing(['n3'], 5 * SECOND);
-    expect(await agreed(cluster, ['n1', 'n3'])).toBe(identity);
+    expect(await expectAgreement(cluster, ['n1', 'n3'])).toBe(identity);
   });
 
   test('agree although one of them lost its disk before', async () => {
-    const cluster = await started(3);
+    const cluster = await startCluster(3);
     for (const id of cluster.ids) await cluster.stop(id);
-    for (const id of cluster.ids) withoutIdentity(cluster.diskOf(id));
+    for (const id of cluster.ids) removeIdentity(cluster.diskOf(id));
     cluster.diskOf('n1').restore();
     for (const id of cluster.ids) await cluster.start(id);
     await cluster.untilServing(cluster.ids, 10 * SECOND);
-    await agreed(cluster);
+    await expectAgreement(cluster);
   });
 });
 
@@ -146,7 +151,7 @@ describe('two clusters of the same name and ids', () => {
     for (const id of ['n1', 'n2']) b.misroute('n3', id, a);
     await b.start('n3');
     await a.advance(MINUTE);
-    await harmless(a, b);
+    await expectSeparate(a, b);
     for (const id of ['n1', 'n2']) b.misroute('n3', id, b);
     await b.stop('n3');
     await b.start('n3');
@@ -158,7 +163,7 @@ describe('two clusters of the same name and ids', () => {
     const [a, b] = await twoClusters();
     for (const cluster of [a, b]) {
       for (const id of cluster.ids) await cluster.stop(id);
-      for (const id of cluster.ids) withoutIdentity(cluster.diskOf(id));
+      for (const id of cluster.ids) removeIdentity(cluster.diskOf(id));
     }
     b.misroute('n3', 'n2', a);
     for (const id of ['n3', 'n1', 'n2']) {
@@ -166,8 +171,8 @@ describe('two clusters of the same name and ids', () => {
       await a.start(id);
     }
     await a.advance(MINUTE);
-    await harmless(a, b);
-    expect(await agreed(a)).not.toBe(await agreed(b));
+    await expectSeparate(a, b);
+    expect(await expectAgreement(a)).not.toBe(await expectAgreement(b));
   });
 
   test('stay separate if both start for the first time with mixed-up addresses', async () => {
@@ -184,7 +189,7 @@ describe('two clusters of the same name and ids', () => {
     b.misroute('n3', 'n2', b);
     await b.start('n3');
     await b.untilServing(b.ids, 2 * SECOND);
-    expect(await agreed(a)).not.toBe(await agreed(b));
+    expect(await expectAgreement(a)).not.toBe(await expectAgreement(b));
   });
 
   test('stay separate if a node that lost its disk has a wrong address, and the node of the same name is down', async () => {
@@ -202,13 +207,13 @@ describe('two clusters of the same name and ids', () => {
     b.misroute('n3', 'n2', b);
     await b.start('n3');
     await b.untilServing(['n3'], 5 * SECOND);
-    await harmless(a, b);
+    await expectSeparate(a, b);
   });
 });
 
 describe('a second process with the name of a member', () => {
   test('is refused, and the member continues, also after a restart', async () => {
-    const cluster = await started(3);
+    const cluster = await startCluster(3);
     const incarnation = Buffer.from(cluster.node('n1').replica.incarnation).toString('hex');
     // A second n1 with an empty disk, and the right addresses of the others.
     const twin = new ScriptedCluster(3, 3, cluster);

@@ -10,7 +10,7 @@ const KEY = bytes('k');
 const value = (atMs: number) => recordAt('k', '', atMs);
 const tombstone = (atMs: number) => recordAt('k', '', atMs, { tombstone: true });
 
-/** What a replica with this tombstone GC horizon lists for the key. */
+/** Returns the key list of a replica with this horizon. */
 function list(horizonMs: number, ...headers: Uint8Array[]): ListedKeys {
   const committed = encodeVersion(versionAt(horizonMs));
   return { keys: headers.map(() => KEY), headers, corrupt: [], committed };
@@ -36,7 +36,7 @@ describe.each(['own', 'theirs'] as const)('with the newer record on the side "%s
     expect(compare(list(0, tombstone(10)), list(10)).keys).toEqual([]);
   });
 
-  test('a later horizon keeps out only the records at or below it', () => {
+  test('a later horizon rejects only the records at or below it', () => {
     expect(compare(list(0, value(10)), list(10)).keys).toMatchObject([{ wouldBeRejected: true }]);
     expect(compare(list(0, value(11)), list(10)).keys).toMatchObject([{ wouldBeRejected: false }]);
   });

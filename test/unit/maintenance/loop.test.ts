@@ -75,7 +75,7 @@ test('the pause of a loop can be restarted, but only during a pause', async () =
 });
 
 test.each([
-  ['a rest', (timers: Timers, signal: AbortSignal) => sleep(timers, 1e9, signal)],
+  ['a pause', (timers: Timers, signal: AbortSignal) => sleep(timers, 1e9, signal)],
   ['an answer', (_: unknown, signal: AbortSignal) => untilAborted(new Promise(() => {}), signal)],
 ])(
   'stopping ends %s that the work waits for, and nothing is begun or logged after that',

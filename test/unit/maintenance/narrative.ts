@@ -11,7 +11,9 @@ import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
 const SECOND = 1_000;
 const TOMBSTONE = 'a tombstone';
 
-/** The words for a request of one kind and for its reply. Requests without words are left out. */
+/**
+ * How a request of one kind and its reply are described. Requests without an entry are left out.
+ */
 type Words = {
   readonly [K in RpcKind]?: {
     ask(request: RpcRequest<K>): string | undefined;
@@ -57,8 +59,8 @@ const HORIZON_STEPS: ReadonlySet<RpcKind> = new Set([
 ]);
 
 /**
- * Three real nodes, each key on all of them. What they say to each other is told, but for what goes
- * on all the time: gossip, and comparisons that nobody waits for.
+ * Runs a scenario from golden/ on three real nodes that all hold every key, and records their
+ * messages as lines of text. Gossip and background comparisons are left out. The steps are:
  *
  * ```
  * cluster                 starts three new nodes, n1 to n3
@@ -76,20 +78,20 @@ export class ClusterRunner implements StepRunner {
   readonly events: string[] = [];
   readonly #conversation = new Conversation(this.events);
   readonly #cluster = new ScriptedCluster(3);
-  /** Nodes that have begun to move a horizon, and compare for it. */
+  /** The nodes that have begun to move a horizon. Their comparisons are recorded. */
   readonly #voting = new Set<string>();
-  #isTold = false;
+  #isRecording = false;
 
   async perform(step: string): Promise<void> {
     const cluster = this.#cluster;
     const [verb = '', word = '', key = '', value = ''] = step.split(' ');
     switch (verb) {
       case 'cluster':
-        cluster.via = (from, link) => this.#way(from, link);
+        cluster.via = (from, link) => this.#wrapWithRecording(from, link);
         for (const id of cluster.ids) await cluster.start(id);
         await cluster.untilServing(cluster.ids, SECOND);
         await cluster.advance(SECOND);
-        this.#isTold = true;
+        this.#isRecording = true;
         break;
       case 'put':
         this.#answer(word, await cluster.put(word, key, value));
@@ -142,8 +144,8 @@ export class ClusterRunner implements StepRunner {
     return records === 0 ? 'nothing' : 'something that a horizon hides';
   }
 
-  /** The peer from one node to another. It records all messages. */
-  #way(from: string, link: Peer): Peer {
+  /** Wraps the peer through which one node calls another, to record all messages. */
+  #wrapWithRecording(from: string, link: Peer): Peer {
     const to = link.nodeId;
     return wrapPeer(link, {
       apply: (call, slot) => {
@@ -167,7 +169,7 @@ export class ClusterRunner implements StepRunner {
         return page;
       },
       callRpc: async (kind, request, deadlineMs) => {
-        const words = this.#isWorthTelling(from, kind) ? WORDS[kind] : undefined;
+        const words = this.#shouldRecord(from, kind) ? WORDS[kind] : undefined;
         const asked = words?.ask(request);
         if (asked !== undefined) this.#say(from, to, asked);
         const reply = await link.callRpc(kind, request, deadlineMs);
@@ -179,7 +181,7 @@ export class ClusterRunner implements StepRunner {
     });
   }
 
-  #isWorthTelling(from: string, kind: RpcKind): boolean {
+  #shouldRecord(from: string, kind: RpcKind): boolean {
     if (kind === 'promise-horizon') this.#voting.add(from);
     if (kind === 'commit-horizon') this.#voting.delete(from);
     if (HORIZON_STEPS.has(kind) || !this.#cluster.serves(from)) return true;
@@ -187,6 +189,6 @@ export class ClusterRunner implements StepRunner {
   }
 
   #say(from: string, to: string, text: string): void {
-    if (this.#isTold) this.#conversation.say(from, to, text);
+    if (this.#isRecording) this.#conversation.say(from, to, text);
   }
 }

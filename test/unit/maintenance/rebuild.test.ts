@@ -1,3 +1,6 @@
+// Rebuilding the first of three real replicas, which has lost its data, from the other two.
+// Versions and ballots are given in milliseconds from the start.
+
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { emptyPartitionSet, type PartitionSet } from '../../../src/core/cluster/partition-set.js';
@@ -31,11 +34,14 @@ import { ALL_PARTITIONS, put, ThreeReplicas } from './three-replicas.js';
 const KEY = 'k';
 const PARTITION = partitionOf(hashKey(bytes(KEY), false));
 
-/** A rebuild of the first replica. */
+/**
+ * Returns a rebuild of the first replica. With a pacer, it is a throttled one, as in a membership
+ * change.
+ */
 function rebuildOf(
   three: ThreeReplicas,
   pace?: Pacer,
-  begun: PartitionSet = ALL_PARTITIONS,
+  skipBulkCopy: PartitionSet = ALL_PARTITIONS,
 ): Rebuild {
   const self = three.of(0);
   const { horizons, sweeper, promiseTransfer: promises } = self;
@@ -50,11 +56,11 @@ function rebuildOf(
     timers,
     placementVersion: () => 1,
   };
-  const part = { partitions: ALL_PARTITIONS, begun, pace };
+  const part = { partitions: ALL_PARTITIONS, skipBulkCopy, pace };
   return new Rebuild(pace ? { ...ports, part } : ports, new AbortController().signal);
 }
 
-/** The first replica has lost its data, and is rebuilt from these. */
+/** Rebuilds the first replica from these sources. */
 async function rebuild(three: ThreeReplicas, sources: readonly Peer[]): Promise<void> {
   const rebuilt = rebuildOf(three);
   for (const source of sources) {
@@ -72,7 +78,7 @@ const ballotAt = (atMs: number): Uint8Array =>
   encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 0, writerLo: 1 });
 
 describe('a rebuild', () => {
-  test('that resumes by comparing rests while requests are served', async () => {
+  test('that resumes with a comparison pauses while requests are served', async () => {
     const tookMs: number[] = [];
     for (const isBusy of [false, true]) {
       const three = await ThreeReplicas.open();
@@ -92,7 +98,7 @@ describe('a rebuild', () => {
     expect(busyMs).toBeGreaterThan(2 * idleMs);
   });
 
-  test('stops resting if it copies writes more slowly than they came during its pages', async () => {
+  test('stops pausing once its comparison has taken longer than its bulk copy', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(
       1,
@@ -104,7 +110,8 @@ describe('a rebuild', () => {
     const written = wrapPeer(far, {
       // The page was read before all these writes.
       scan: () => sleep(timers, 20).then(() => ({ kind: 'page', entries: [], corrupt: [] })),
-      // The end of resting must not cut a request short: its failure would end the whole pass.
+      // The end of throttling must not cut a request short, because its failure would end the whole
+      // pass.
       async callRpc(kind, request, deadlineMs) {
         leastMs = Math.min(leastMs, deadlineMs - clock.monotonicMs());
         await sleep(timers, 20);
@@ -185,12 +192,12 @@ describe('a rebuild', () => {
     expect(await three.contents(0)).toEqual(new Map());
   });
 
-  test('does not help to choose a copy that lies below a promise of another round', async () => {
+  test("refuses reads and writes of a copied record that is below a source's promise, until a round settles it", async () => {
     const disk = createMemoryStoreOpener();
     const three = await ThreeReplicas.open(disk);
-    const [forgot, promiser, holder] = nodesOf(three);
-    // A round whose ballot was promised by this replica and by the one that lost its data. Neither
-    // had the record of the third.
+    const [emptied, promiser, holder] = nodesOf(three);
+    // `promiser` and `emptied`, the replica that lost its data, had promised this ballot. Neither
+    // had the lower record of `holder`.
     const ballot = ballotAt(20);
     const low = recordOf(bytes(KEY), 10);
     await applyOne(holder, bytes(KEY), low, { source: 'accept' });
@@ -208,8 +215,8 @@ describe('a rebuild', () => {
         expect(await applyOne(node, bytes(KEY), low, { source })).toMatchObject(refusal);
       }
     };
-    await abstains(forgot);
-    await closeReplica(forgot);
+    await abstains(emptied);
+    await closeReplica(emptied);
     const restarted = await openTestReplica(disk, { identity: IDENTITY }, three.time);
     await abstains(restarted);
 
@@ -227,12 +234,12 @@ describe('a rebuild', () => {
   });
 
   test.each(['before', 'after'])(
-    'does not vote for a copy from within a lease, heard of %s it, on which another round relies',
+    'puts a copied record in doubt if a ballot lease would refuse it, with the lease copied %s the record',
     async (when) => {
       const three = await ThreeReplicas.open();
-      const [forgot, lessor, holder] = nodesOf(three);
-      // The writer's last record, accepted by this replica and the one that lost its data. The
-      // writer's next ballots need no prepare.
+      const [emptied, lessor, holder] = nodesOf(three);
+      // The writer's last record, which `lessor` and `emptied` had accepted. Its ballot lease
+      // spares the writer's next ballots their prepare.
       const leased = proposalOf(bytes(KEY), 1, true);
       const low = recordOf(bytes(KEY), 10);
       await applyOne(lessor, bytes(KEY), leased, { source: 'accept' });
@@ -241,9 +248,9 @@ describe('a rebuild', () => {
       const sources = [lessor.replica, holder.replica];
       await rebuild(three, when === 'before' ? sources : sources.reverse());
       const refusal = { kind: 'refused', promised: expect.any(Uint8Array) as Uint8Array };
-      expect(await readOne(forgot, bytes(KEY))).toMatchObject(refusal);
-      expect(await applyOne(forgot, bytes(KEY), low)).toMatchObject(refusal);
-      expect(await prepareOne(forgot, bytes(KEY), ballotAt(LEASE_MS - 1))).toMatchObject(refusal);
+      expect(await readOne(emptied, bytes(KEY))).toMatchObject(refusal);
+      expect(await applyOne(emptied, bytes(KEY), low)).toMatchObject(refusal);
+      expect(await prepareOne(emptied, bytes(KEY), ballotAt(LEASE_MS - 1))).toMatchObject(refusal);
 
       // The other two choose the next ballot of the lease, and any higher ballot will find it.
       const next = proposalOf(bytes(KEY), 20);
@@ -252,16 +259,16 @@ describe('a rebuild', () => {
         expect(applied).toEqual({ kind: 'applied' });
       }
       const after = proposalOf(bytes(KEY), LEASE_MS);
-      expect(await applyOne(forgot, bytes(KEY), after, { source: 'accept' })).toEqual({
+      expect(await applyOne(emptied, bytes(KEY), after, { source: 'accept' })).toEqual({
         kind: 'applied',
       });
-      expect(await readOne(forgot, bytes(KEY))).toMatchObject({ kind: 'found' });
+      expect(await readOne(emptied, bytes(KEY))).toMatchObject({ kind: 'found' });
     },
   );
 
-  test('takes over the doubtful records of a source, and treats them as doubtful too', async () => {
+  test('copies the records that are in doubt on a source, and keeps them in doubt', async () => {
     const three = await ThreeReplicas.open();
-    const [forgot, doubting, other] = nodesOf(three);
+    const [emptied, doubting, other] = nodesOf(three);
     // If the folder is not empty, only differences are copied.
     await three.hold(0, [put('other')]);
     const held = { key: bytes(KEY), ballot: ballotAt(20) };
@@ -270,23 +277,23 @@ describe('a rebuild', () => {
     await rebuild(three, [other.replica, doubting.replica]);
     expect([...(await three.contents(0)).keys()]).toContain(KEY);
     const refusal = { kind: 'refused', promised: held.ballot };
-    expect(await readOne(forgot, held.key)).toMatchObject(refusal);
-    for (const node of [forgot, doubting]) {
+    expect(await readOne(emptied, held.key)).toMatchObject(refusal);
+    for (const node of [emptied, doubting]) {
       const record = Uint8Array.from(recordOf(held.key, 10));
       expect(await prepareOne(node, held.key, ballotAt(30))).toEqual({ kind: 'promised', record });
     }
   });
 
-  test('from the only other replica has no doubtful records, and keeps the promises', async () => {
+  test('from the only other replica puts no record in doubt, and keeps the promises', async () => {
     const three = await ThreeReplicas.open();
-    const [forgot, source] = nodesOf(three);
+    const [emptied, source] = nodesOf(three);
     const record = recordOf(bytes(KEY), 10);
     await applyOne(source, bytes(KEY), record);
     const ballot = ballotAt(20);
     expect(await prepareOne(source, bytes(KEY), ballot)).toMatchObject({ kind: 'promised' });
     await rebuild(three, [source.replica]);
-    expect(await readOne(forgot, bytes(KEY))).toMatchObject({ kind: 'found' });
-    expect(await applyOne(forgot, bytes(KEY), recordOf(bytes(KEY), 15))).toMatchObject({
+    expect(await readOne(emptied, bytes(KEY))).toMatchObject({ kind: 'found' });
+    expect(await applyOne(emptied, bytes(KEY), recordOf(bytes(KEY), 15))).toMatchObject({
       kind: 'refused',
       promised: ballot,
     });

@@ -9,8 +9,11 @@ type ReplicaStatus = Awaited<ReturnType<LocalReplica['status']>>;
 const EVERY_MS = 1_000;
 const MB = 1024 * 1024;
 
-/** A replica whose store is compacted in three steps of one second each. */
-function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Array } = {}) {
+/**
+ * Starts a reclaimer on a store of 1,000 records that is compacted in three parts of one second
+ * each. `begun` lists the parts that were started.
+ */
+function startReclaimer(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Array } = {}) {
   const time = createVirtualTime(0);
   const { clock, timers } = time;
   const begun: { readonly part: number; readonly atMs: number }[] = [];
@@ -36,8 +39,8 @@ function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Ar
   return { time, replica, begun, reclaim };
 }
 
-test('the store is compacted once, after the last tombstones are dropped, with rests in between', async () => {
-  const { time, replica, begun, reclaim } = reclaiming();
+test('the store is compacted once, after the last tombstones are dropped, with pauses between its parts', async () => {
+  const { time, replica, begun, reclaim } = startReclaimer();
   for (let i = 0; i < 5; i++) {
     replica.horizons.hidden.dropped += 100;
     await time.advance(EVERY_MS);
@@ -50,8 +53,8 @@ test('the store is compacted once, after the last tombstones are dropped, with r
   await reclaim.stop();
 });
 
-test('a few deleted keys do not cause a compaction', async () => {
-  const { time, replica, begun, reclaim } = reclaiming();
+test('dropped tombstones cause a compaction once they are a twentieth of the records', async () => {
+  const { time, replica, begun, reclaim } = startReclaimer();
   replica.horizons.hidden.dropped = 49;
   await time.advance(60_000);
   expect(begun).toEqual([]);
@@ -62,7 +65,7 @@ test('a few deleted keys do not cause a compaction', async () => {
 });
 
 test('a few large values cause a compaction, once they are a twentieth of the store', async () => {
-  const { time, replica, begun, reclaim } = reclaiming({
+  const { time, replica, begun, reclaim } = startReclaimer({
     storeBytes: 100 * MB,
     liveBytes: 99 * MB,
   });
@@ -77,18 +80,18 @@ test('a few large values cause a compaction, once they are a twentieth of the st
 
 test('released bytes are not forgotten in a restart', async () => {
   const meta = {};
-  const before = reclaiming({}, meta);
+  const before = startReclaimer({}, meta);
   before.replica.releasedBytes = 150 * MB;
   await before.time.advance(EVERY_MS);
   await before.reclaim.stop();
-  const { time, begun, reclaim } = reclaiming({}, meta);
+  const { time, begun, reclaim } = startReclaimer({}, meta);
   await time.advance(60_000);
   expect([before.begun.length, begun.at(-1)?.part]).toEqual([0, 2]);
   await reclaim.stop();
 });
 
 test('a full disk is compacted once, and again after each delete', async () => {
-  const { time, replica, begun, reclaim } = reclaiming();
+  const { time, replica, begun, reclaim } = startReclaimer();
   replica.space.isFull = true;
   await time.advance(600_000);
   expect(begun).toHaveLength(3);
@@ -99,14 +102,14 @@ test('a full disk is compacted once, and again after each delete', async () => {
 });
 
 test('disk space left over from before a restart is freed, in one try', async () => {
-  const { time, begun, reclaim } = reclaiming({ storeBytes: 200 * MB, liveBytes: 50 * MB });
+  const { time, begun, reclaim } = startReclaimer({ storeBytes: 200 * MB, liveBytes: 50 * MB });
   await time.advance(600_000);
   expect(begun).toHaveLength(3);
   await reclaim.stop();
 });
 
 test('a compaction does not continue when the node stops', async () => {
-  const { time, replica, begun, reclaim } = reclaiming();
+  const { time, replica, begun, reclaim } = startReclaimer();
   replica.horizons.hidden.dropped = 500;
   await time.advance(EVERY_MS * 2.5);
   expect(begun).toHaveLength(1);
@@ -117,7 +120,7 @@ test('a compaction does not continue when the node stops', async () => {
 });
 
 test('bytes that are released during a compaction count for the next one', async () => {
-  const { time, replica, begun, reclaim } = reclaiming();
+  const { time, replica, begun, reclaim } = startReclaimer();
   replica.releasedBytes = 5 * MB;
   await time.until(() => begun.length > 0, 60_000);
   replica.releasedBytes += 100;
@@ -126,8 +129,8 @@ test('bytes that are released during a compaction count for the next one', async
   await reclaim.stop();
 });
 
-test('a full disk without its reserve waits for the deletes to end, then compacts without rests', async () => {
-  const { time, replica, begun, reclaim } = reclaiming();
+test('a full disk without its reserve waits for the deletes to end, then compacts without pauses', async () => {
+  const { time, replica, begun, reclaim } = startReclaimer();
   Object.assign(replica.space, { isFull: true, admit: () => false });
   await time.advance(5 * EVERY_MS);
   for (let i = 0; i < 5; i++) {

@@ -1,3 +1,6 @@
+// Repairing a damaged record on n1 from other real replicas. Versions, ballots and horizons are
+// given in milliseconds from the start.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
@@ -43,6 +46,11 @@ const KEY = bytes('key');
 const KEY_HASH = hashKey(KEY, false);
 const DOWN: ReplicaFailure = { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' };
 const IN_DOUBT = { kind: 'refused', code: 'REFUSED' };
+
+/** Long enough for a repair that is due: its margin of a second, and a few attempts. */
+const REPAIR_MS = 1_300;
+/** One partition is scrubbed every 10 ms, so this covers a pass over all 256, and the repair. */
+const SCRUB_AND_REPAIR_MS = 10 * 256 + 2_000;
 
 const ballotAt = (atMs: number) =>
   recordOf(KEY, atMs).subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES);
@@ -91,7 +99,7 @@ describe('the replacement for a damaged record', () => {
     expect(chooseReplacement([absent(), absent(5)])).toBeUndefined();
   });
 
-  test('is nothing if the record was deleted according to a tombstone GC horizon that its holder has not committed', () => {
+  test("is nothing if another replica's horizon shows that the record was deleted", () => {
     expect(chooseReplacement([found(4), absent(5)])).toBeUndefined();
     expect(chooseReplacement([found(4, 3), absent(5)])).toBeUndefined();
     expect(chooseReplacement([found(4, 5), absent(5)])).toEqual(recordOf(KEY, 4));
@@ -100,19 +108,21 @@ describe('the replacement for a damaged record', () => {
   });
 });
 
-/** Each letter is a replica, and names its zone. */
+/** Returns one member for each letter, which names its zone. */
 function membersIn(zones: string) {
   return zones.split('').map((zone, i) => ({ id: `n${i + 1}`, address: `n${i + 1}:1`, zone }));
 }
 
 describe('a damaged record', () => {
   interface Choices {
-    /** In the format of {@link filterByZone}. */
+    /** One letter for each replica, which names its zone. */
     readonly zones?: string;
     readonly longestRequestMs?: number;
   }
 
-  /** Replicas of one key. The first repairs and scrubs; the others have a newer record than 1. */
+  /**
+   * Opens the replicas of one key. n1 runs the repair, and the others hold the record of version 2.
+   */
   async function open({ zones = 'zzz', longestRequestMs: maxRequestMs = 0 }: Choices = {}) {
     const time = createVirtualTime(START_WALL_MS);
     const disk = createFaultyDisk();
@@ -143,7 +153,7 @@ describe('a damaged record', () => {
     });
     repair.start();
     /** Damages the record of the first replica. */
-    const spoil = async (record: Uint8Array): Promise<void> => {
+    const damage = async (record: Uint8Array): Promise<void> => {
       await disk.store.batch().put(recordKey(KEY), damagedCopy(record)).commit({ sync: true });
     };
     const scrub = (): void => {
@@ -151,17 +161,29 @@ describe('a damaged record', () => {
     };
     const onDisk = async (): Promise<Buffer> =>
       Buffer.from((await disk.store.get(recordKey(KEY))) ?? []);
-    const isAbstaining = async (): Promise<boolean> =>
+    const isReportedCorrupt = async (): Promise<boolean> =>
       ((await readOne(node, KEY)) as { code?: string }).code === 'RECORD_CORRUPT';
-    return { time, disk, node, others, peers, repair, warned, spoil, scrub, onDisk, isAbstaining };
+    return {
+      time,
+      disk,
+      node,
+      others,
+      peers,
+      repair,
+      warned,
+      damage,
+      scrub,
+      onDisk,
+      isReportedCorrupt,
+    };
   }
 
   test('is found by the scrub and replaced from other replicas, and the hash trees match the disk again', async () => {
-    const { time, disk, node, spoil, scrub, onDisk } = await open();
+    const { time, disk, node, damage, scrub, onDisk } = await open();
     await applyOne(node, KEY, recordOf(KEY, 1));
-    await spoil(recordOf(KEY, 1));
+    await damage(recordOf(KEY, 1));
     scrub();
-    await time.advance(10 * 256 + 2_000);
+    await time.advance(SCRUB_AND_REPAIR_MS);
     expect(await onDisk()).toEqual(recordOf(KEY, 2));
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
     expect(summarizeTrees(node.replica.trees)).toEqual(
@@ -176,14 +198,14 @@ describe('a damaged record', () => {
   });
 
   test('stays until enough other replicas can be asked', async () => {
-    const { time, disk, node, peers, warned, spoil, isAbstaining } = await open();
+    const { time, disk, node, peers, warned, damage, isReportedCorrupt } = await open();
     await applyOne(node, KEY, recordOf(KEY, 1));
-    await spoil(recordOf(KEY, 1));
+    await damage(recordOf(KEY, 1));
     const away = peers.get('n3') as FarPeer;
     away.connected = false;
-    expect(await isAbstaining()).toBe(true);
+    expect(await isReportedCorrupt()).toBe(true);
     await time.advance(10_000);
-    expect(await isAbstaining()).toBe(true);
+    expect(await isReportedCorrupt()).toBe(true);
     expect(warned).toEqual([expect.stringContaining('1 records on disk are damaged')]);
     away.connected = true;
     await time.advance(200);
@@ -194,34 +216,34 @@ describe('a damaged record', () => {
   });
 
   test('does not delay the stop of the node while other replicas do not answer', async () => {
-    const { time, node, peers, repair, spoil, isAbstaining } = await open();
+    const { time, node, peers, repair, damage, isReportedCorrupt } = await open();
     await applyOne(node, KEY, recordOf(KEY, 1));
-    await spoil(recordOf(KEY, 1));
-    expect(await isAbstaining()).toBe(true);
+    await damage(recordOf(KEY, 1));
+    expect(await isReportedCorrupt()).toBe(true);
     for (const peer of peers.values()) peer.silent = true;
     await time.until(() => [...peers.values()].every(({ asked }) => asked.length > 0), 1_000);
     await repair.stop();
   });
 
   test('needs enough answers from its own zone too, since a request may have counted only that zone', async () => {
-    const { time, node, peers, spoil, isAbstaining } = await open({ zones: 'aaabb' });
+    const { time, node, peers, damage, isReportedCorrupt } = await open({ zones: 'aaabb' });
     await applyOne(node, KEY, recordOf(KEY, 1));
-    await spoil(recordOf(KEY, 1));
+    await damage(recordOf(KEY, 1));
     const away = peers.get('n2') as FarPeer;
     away.connected = false;
-    expect(await isAbstaining()).toBe(true);
+    expect(await isReportedCorrupt()).toBe(true);
     await time.advance(10_000);
-    expect(await isAbstaining()).toBe(true);
+    expect(await isReportedCorrupt()).toBe(true);
     away.connected = true;
     (peers.get('n5') as FarPeer).connected = false;
     await time.advance(200);
-    expect(await isAbstaining()).toBe(false);
+    expect(await isReportedCorrupt()).toBe(false);
   });
 
   test.each(['write', 'read', 'scan'] as const)(
-    'comes back only when no %s can count any more what the replica said of it',
+    'is replaced only after the deadline of the last %s that the replica answered',
     async (kind) => {
-      const { time, node, others, spoil, onDisk, isAbstaining } = await open({
+      const { time, node, others, damage, onDisk, isReportedCorrupt } = await open({
         longestRequestMs: 20_000,
       });
       await time.advance(30_000);
@@ -234,39 +256,39 @@ describe('a damaged record', () => {
       else if (kind === 'read') await readOne(node, KEY, 'header', { deadlineMs });
       else void node.replica.scan(scanOf({ asDigest: true }), deadlineMs);
       await time.runReady();
-      await spoil(recordOf(KEY, 3));
+      await damage(recordOf(KEY, 3));
       await readOne(node, KEY, 'record', { deadlineMs: soonMs });
       await time.advance(4_900);
-      // Together with this replica, which had the record, the other one is a majority. A waiting
-      // coordinator may count both.
+      // This replica had the record, so together with n2 it forms a majority. A waiting coordinator
+      // may count both.
       await applyOne(others[0], KEY, recordOf(KEY, 3));
-      expect(await isAbstaining()).toBe(true);
-      await time.advance(1_300);
+      expect(await isReportedCorrupt()).toBe(true);
+      await time.advance(REPAIR_MS);
       expect(await onDisk()).toEqual(recordOf(KEY, 3));
-      expect(await isAbstaining()).toBe(false);
+      expect(await isReportedCorrupt()).toBe(false);
     },
   );
 
-  test('is not replaced before requests of an earlier process must have ended', async () => {
-    const { time, node, spoil, isAbstaining } = await open({ longestRequestMs: 60_000 });
+  test('is not replaced until all requests from before the restart must have ended', async () => {
+    const { time, node, damage, isReportedCorrupt } = await open({ longestRequestMs: 60_000 });
     await applyOne(node, KEY, recordOf(KEY, 3), { deadlineMs: time.clock.monotonicMs() + 1 });
-    await spoil(recordOf(KEY, 3));
-    expect(await isAbstaining()).toBe(true);
+    await damage(recordOf(KEY, 3));
+    expect(await isReportedCorrupt()).toBe(true);
     await time.advance(60_000);
-    expect(await isAbstaining()).toBe(true);
-    await time.advance(1_300);
-    expect(await isAbstaining()).toBe(false);
+    expect(await isReportedCorrupt()).toBe(true);
+    await time.advance(REPAIR_MS);
+    expect(await isReportedCorrupt()).toBe(false);
   });
 
   test('is not returned before it is repaired, even if the disk can read it again', async () => {
-    const { time, disk, node, spoil, onDisk, isAbstaining } = await open({
+    const { time, disk, node, damage, onDisk, isReportedCorrupt } = await open({
       longestRequestMs: 60_000,
     });
     await applyOne(node, KEY, recordOf(KEY, 3));
-    await spoil(recordOf(KEY, 3));
-    expect(await isAbstaining()).toBe(true);
+    await damage(recordOf(KEY, 3));
+    expect(await isReportedCorrupt()).toBe(true);
     await disk.store.batch().put(recordKey(KEY), recordOf(KEY, 3)).commit({ sync: true });
-    expect(await isAbstaining()).toBe(true);
+    expect(await isReportedCorrupt()).toBe(true);
     const corrupt = { code: 'RECORD_CORRUPT' };
     expect(await applyOne(node, KEY, recordOf(KEY, 3))).toMatchObject(corrupt);
     const scan = node.replica.scan(scanOf(), Infinity);
@@ -278,42 +300,54 @@ describe('a damaged record', () => {
   });
 
   test.each([
-    ['itself', 'zzz', 0],
-    ['another', 'zzz', 2],
-    ['the only other', 'zz', 1],
-  ])('is in doubt below what was promised by %s, until a round ends', async (_, zones, place) => {
-    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones });
-    await applyOne(node, KEY, recordOf(KEY, 1));
-    await prepareOne([node, ...others][place] as TestReplica, KEY, ballotAt(5));
-    await spoil(recordOf(KEY, 1));
-    expect(await isAbstaining()).toBe(true);
-    await time.advance(1_300);
-    expect(await onDisk()).toEqual(recordOf(KEY, 2));
-    expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
-    expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject(IN_DOUBT);
-    const scan = node.replica.scan({ ...scanOf(), asDigest: true }, Infinity);
-    await time.runReady();
-    expect(await scan).toMatchObject({ entries: { length: 1 }, corrupt: { length: 1 } });
-    expect(await prepareOne(node, KEY, ballotAt(4))).toMatchObject({ code: 'REFUSED' });
-    expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
-    await applyOne(node, KEY, proposalOf(KEY, 7), { source: 'accept' });
-    expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
-  });
+    ['its own replica', { zones: 'zzz', promiserIndex: 0 }],
+    ['another replica', { zones: 'zzz', promiserIndex: 2 }],
+    ['the only other replica', { zones: 'zz', promiserIndex: 1 }],
+  ])(
+    'is in doubt below a ballot that %s has promised, until a round ends',
+    async (_, { zones, promiserIndex }) => {
+      const { time, node, others, damage, onDisk, isReportedCorrupt } = await open({ zones });
+      await applyOne(node, KEY, recordOf(KEY, 1));
+      await prepareOne([node, ...others][promiserIndex] as TestReplica, KEY, ballotAt(5));
+      await damage(recordOf(KEY, 1));
+      expect(await isReportedCorrupt()).toBe(true);
+      await time.advance(REPAIR_MS);
+      expect(await onDisk()).toEqual(recordOf(KEY, 2));
+      expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
+      expect(await applyOne(node, KEY, recordOf(KEY, 2))).toMatchObject(IN_DOUBT);
+      const scan = node.replica.scan({ ...scanOf(), asDigest: true }, Infinity);
+      await time.runReady();
+      expect(await scan).toMatchObject({ entries: { length: 1 }, corrupt: { length: 1 } });
+      expect(await prepareOne(node, KEY, ballotAt(4))).toMatchObject({ code: 'REFUSED' });
+      expect(await prepareOne(node, KEY, ballotAt(6))).toMatchObject({ kind: 'promised' });
+      await applyOne(node, KEY, proposalOf(KEY, 7), { source: 'accept' });
+      expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
+    },
+  );
 
   test.each([
-    ['replaces a surviving record that is older than those of the others', 1, 2],
-    ['keeps a surviving record that no other replica has', 3, 3],
-  ])('%s', async (_, survivor, expected) => {
-    const { time, disk, node, onDisk, isAbstaining } = await open();
+    [
+      'is replaced if its surviving local copy is older than those of the others',
+      { survivor: 1, expected: 2 },
+    ],
+    [
+      'is restored from its surviving local copy if no other replica has that version',
+      { survivor: 3, expected: 3 },
+    ],
+  ])('%s', async (_, { survivor, expected }) => {
+    const { time, disk, node, onDisk, isReportedCorrupt } = await open();
     await applyOne(node, KEY, recordOf(KEY, survivor));
     const placeholder = encodePlaceholder(recordOf(KEY, survivor));
     await disk.store.batch().put(recordKey(KEY), placeholder).commit({ sync: true });
-    expect(await isAbstaining()).toBe(true);
-    await time.advance(1_300);
+    expect(await isReportedCorrupt()).toBe(true);
+    await time.advance(REPAIR_MS);
     expect(await onDisk()).toEqual(recordOf(KEY, expected));
   });
 
-  /** n3 is dead, so there is no repair. `accept` returns which keys got a copy. */
+  /**
+   * Damages a record while n3 is down, so that it cannot be repaired. `accept` accepts the loss,
+   * and returns for each key whether it got a copy.
+   */
   async function beyondRepair(key: Uint8Array = KEY) {
     const opened = await open();
     const { time, disk, node, peers, repair } = opened;
@@ -369,38 +403,38 @@ describe('a damaged record', () => {
   });
 
   test('is still in doubt after a restart', async () => {
-    const { time, disk, node, others, repair, spoil, isAbstaining } = await open();
+    const { time, disk, node, others, repair, damage, isReportedCorrupt } = await open();
     await prepareOne(others[0], KEY, ballotAt(5));
     await applyOne(node, KEY, recordOf(KEY, 1));
-    await spoil(recordOf(KEY, 1));
-    expect(await isAbstaining()).toBe(true);
-    await time.advance(1_300);
+    await damage(recordOf(KEY, 1));
+    expect(await isReportedCorrupt()).toBe(true);
+    await time.advance(REPAIR_MS);
     await repair.stop();
     await node.replica.close();
     expect(await readOne(await openTestReplica(disk, {}, time), KEY)).toMatchObject(IN_DOUBT);
   });
 
-  test('is replaced from a replica that is in doubt of it, since a round may need both', async () => {
-    const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones: 'zz' });
+  test('is replaced from a replica where the record is in doubt, since a round may need both replicas', async () => {
+    const { time, node, others, damage, onDisk, isReportedCorrupt } = await open({ zones: 'zz' });
     await prepareOne(others[0], KEY, ballotAt(5));
     others[0].replica.promises.markInDoubt(KEY, KEY_HASH);
     await applyOne(node, KEY, recordOf(KEY, 1));
-    await spoil(recordOf(KEY, 1));
-    expect(await isAbstaining()).toBe(true);
-    await time.advance(1_300);
+    await damage(recordOf(KEY, 1));
+    expect(await isReportedCorrupt()).toBe(true);
+    await time.advance(REPAIR_MS);
     expect(await onDisk()).toEqual(recordOf(KEY, 2));
     expect(await readOne(node, KEY)).toMatchObject(IN_DOUBT);
   });
 
-  test('is in doubt if the lease of another replica keeps its replacement out', async () => {
-    const { time, node, others, spoil, scrub } = await open();
+  test("is in doubt if another replica's ballot lease would refuse its replacement", async () => {
+    const { time, node, others, damage, scrub } = await open();
     const leased = proposalOf(KEY, 5, true);
     for (const one of [node, others[1]]) await applyOne(one, KEY, leased, { source: 'accept' });
     await applyOne(others[0], KEY, recordOf(KEY, 6));
-    await spoil(leased);
-    // Reads would find the record of a round in the cache.
+    await damage(leased);
+    // Reads would find the record of a round in the cache, so only the scrub can find the damage.
     scrub();
-    await time.advance(10 * 256 + 2_000);
+    await time.advance(SCRUB_AND_REPAIR_MS);
     expect(await readOne(node, KEY)).toMatchObject({
       ...IN_DOUBT,
       promised: encodeLastLeasedBallot(leased),
@@ -417,8 +451,8 @@ test('records that cannot be repaired yet do not hold up others', async () => {
     return replicas.includes(0) && replicas.includes(other);
   };
   const all = Array.from({ length: 20_000 }, (_, i) => bytes(`key/${i}`));
-  const ofSecond = all.filter((key) => isShared(key, 1)).slice(0, 300);
-  const [ofThird] = all.filter((key) => isShared(key, 2)) as [Buffer];
+  const keysSharedWithN2 = all.filter((key) => isShared(key, 1)).slice(0, 300);
+  const [keySharedWithN3] = all.filter((key) => isShared(key, 2)) as [Buffer];
   const disk = createFaultyDisk();
   const identity = { ...IDENTITY, nodeId: 'n1' };
   const { replica } = await openTestReplica(disk, { identity, maxRequestMs: 0 }, time);
@@ -428,17 +462,17 @@ test('records that cannot be repaired yet do not hold up others', async () => {
     time,
   );
   const batch = disk.store.batch();
-  for (const key of [...ofSecond, ofThird]) {
+  for (const key of [...keysSharedWithN2, keySharedWithN3]) {
     replica.apply(applyCall(key, recordOf(key, 1)), 0);
     batch.put(recordKey(key), Buffer.alloc(40));
   }
   await time.runReady();
   await batch.commit({ sync: true });
   const node = { replica, time };
-  for (const key of [...ofSecond, ofThird]) {
+  for (const key of [...keysSharedWithN2, keySharedWithN3]) {
     expect(await readOne(node, key)).toMatchObject({ code: 'RECORD_CORRUPT' });
   }
-  await applyOne(third, ofThird, recordOf(ofThird, 1));
+  await applyOne(third, keySharedWithN3, recordOf(keySharedWithN3, 1));
   const way = new FarPeer(third.replica, time);
   const { clock, timers } = time;
   new RecordRepair({
@@ -451,6 +485,6 @@ test('records that cannot be repaired yet do not hold up others', async () => {
     everyMs: 100,
   }).start();
   await time.advance(1_500);
-  expect(await readOne(node, ofThird)).toMatchObject({ kind: 'found' });
+  expect(await readOne(node, keySharedWithN3)).toMatchObject({ kind: 'found' });
   expect(replica.corruptKeys).toHaveLength(300);
 });

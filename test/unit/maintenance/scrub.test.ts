@@ -13,6 +13,8 @@ import { seededRandom } from '../../support/seeded-random.js';
 
 const KEY = bytes('key');
 const KEY_HASH = hashKey(KEY, false);
+/** These tests scrub one partition every 10 ms, so a pass over all 256 has ended after this. */
+const PASS_MS = 10 * 257;
 
 test('the scrub skips a partition that cannot be read, and tries it again later', async () => {
   const disk = createFaultyDisk();
@@ -22,10 +24,11 @@ test('the scrub skips a partition that cannot be read, and tries it again later'
   const { timers } = node.time;
   const random = seededRandom(3);
   new Scrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
-  await node.time.advance(10 * 257);
+  await node.time.advance(PASS_MS);
+  // `scrubPasses` is a fraction, to which each scrubbed partition adds 1/256.
   expect((await node.replica.status()).scrubPasses).toBeGreaterThan(254 / 256);
   disk.damagedKey = undefined;
-  await node.time.advance(10 * 257);
+  await node.time.advance(PASS_MS);
   expect((await node.replica.status()).scrubPasses).toBeGreaterThan(510 / 256);
 });
 
@@ -34,12 +37,13 @@ test('the scrub checks every share of the files within a day', async () => {
   const checkFiles = vi.spyOn(replica, 'checkFiles');
   const options = { replica, timers: time.timers, random: seededRandom(3), log: silentLog };
   new Scrub({ ...options, everyMs: 10 }).start();
+  // Advance by as many intervals of 10 ms as a day has default intervals.
   await time.advance((10 * 24 * 3_600_000) / DEFAULT_TIMING.scrubMs);
   const shares = Array.from({ length: PARTITIONS }, (_, share) => [share, PARTITIONS]);
   expect(checkFiles.mock.calls).toEqual(expect.arrayContaining(shares));
 });
 
-test('the scrub repeats a walk over all records that had failed', async () => {
+test('the scrub loads the key index again if loading it had failed', async () => {
   const disk = createFaultyDisk();
   const first = await openTestReplica(disk);
   await applyOne(first, KEY, recordOf(KEY, 1));
@@ -72,7 +76,7 @@ test('the scrub ignores a replica that is being rebuilt', async () => {
     const random = seededRandom(3);
     const { timers } = node.time;
     new Scrub({ replica: node.replica, timers, random, log: silentLog, everyMs: 10 }).start();
-    await node.time.advance(10 * 257);
+    await node.time.advance(PASS_MS);
     expect((await node.replica.status()).treesDiffered).toBe(differed);
     await closeReplica(node);
   }

@@ -23,7 +23,9 @@ import { FarPeer } from './far-peer.js';
 export const NODES = ['n1', 'n2', 'n3'] as const;
 export const ALL_PARTITIONS = new Uint8Array(32).fill(0xff);
 
-/** A record on some replica. If versions are equal, the writer id decides. */
+/**
+ * Describes a record that a test stores on a replica. If versions are equal, the writer id decides.
+ */
 export interface Held {
   readonly key: string;
   readonly atMs: number;
@@ -41,10 +43,10 @@ function recordFor({ key, atMs, writer, tombstone, valueBytes = 8 }: Held): Uint
   return encodeRecord(bytes(key), { version, tombstone, value: Buffer.alloc(valueBytes, writer) });
 }
 
-/** What each replica holds, by key. Equal contents are in the same order. */
+/** The records of one replica, by key and in key order. */
 export type Contents = ReadonlyMap<string, Uint8Array>;
 
-/** What all replicas should hold in the end. */
+/** Returns the newest record of each key, which all replicas should hold in the end. */
 export function merged(contents: readonly Contents[]): Contents {
   const all = new Map<string, Uint8Array>();
   for (const [key, record] of contents.flatMap((held) => [...held])) {
@@ -59,7 +61,7 @@ export class ThreeReplicas {
   readonly time: VirtualTime = createVirtualTime(START_WALL_MS);
   readonly #replicas: LocalReplica[] = [];
 
-  /** `disk`: the disk of the first replica. */
+  /** `disk` is the disk of the first replica. */
   static async open(disk: StoreOpener = createMemoryStoreOpener()): Promise<ThreeReplicas> {
     const three = new ThreeReplicas();
     for (const nodeId of NODES) {
@@ -116,7 +118,7 @@ export class ThreeReplicas {
     return done;
   }
 
-  /** One exchange, plus the time for which the peer then still counts as busy. */
+  /** Runs one exchange, and then waits until the peer no longer counts as busy. */
   async exchange(
     node: number,
     peer: Peer,

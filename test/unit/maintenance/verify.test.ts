@@ -1,3 +1,5 @@
+// `kvctl verify` on three real replicas, which are given by index, 0 to 2.
+
 import { expect, test } from 'vitest';
 import { digestBytes, GROUPS, SEGMENTS_PER_GROUP } from '../../../src/core/hash-tree.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -48,8 +50,11 @@ async function createFixture(nodeId: string = NODES[0], replication = 3): Promis
   };
 }
 
-/** Keys with the answer of each replica: the time of its version, or its failure. */
-function told({ keys }: VerifyReport): Record<string, unknown> {
+/**
+ * Returns each reported key with each replica's answer: the time of its version, or the kind of the
+ * answer.
+ */
+function answersByKey({ keys }: VerifyReport): Record<string, unknown> {
   return Object.fromEntries(
     keys.map(({ key, copies }) => [
       Buffer.from(key).toString(),
@@ -65,13 +70,13 @@ function told({ keys }: VerifyReport): Record<string, unknown> {
   );
 }
 
-function some(count: number, name = 'key'): Held[] {
+function makeRecords(count: number, name = 'key'): Held[] {
   return Array.from({ length: count }, (_, i) => put(`${name}/${i}`));
 }
 
-test('reports nothing if all replicas are equal, for a few bytes each', async () => {
+test('verify reports nothing if all replicas are equal, with one request to each', async () => {
   const { three, far, run } = await createFixture();
-  for (const node of NODES.keys()) await three.hold(node, some(100));
+  for (const node of NODES.keys()) await three.hold(node, makeRecords(100));
   expect(await run()).toEqual({
     partitionsCompared: 256,
     uncompared: [],
@@ -82,10 +87,10 @@ test('reports nothing if all replicas are equal, for a few bytes each', async ()
   expect([...far.values()].map(({ asked }) => asked)).toEqual([[], ['digests'], ['digests']]);
 });
 
-test('reports every key on which replicas differ, and what each of them has, from any node', async () => {
+test('verify reports every key on which replicas differ, and what each replica has, from any node', async () => {
   for (const from of ['n1', 'n3', 'n9']) {
     const { three, run } = await createFixture(from);
-    for (const node of NODES.keys()) await three.hold(node, some(50));
+    for (const node of NODES.keys()) await three.hold(node, makeRecords(50));
     await three.hold(1, [put('newer', 5), put('key/1', 1)]);
     await three.hold(2, [put('newer', 3)]);
     const before = await Promise.all(NODES.map((_, node) => three.contents(node)));
@@ -96,7 +101,7 @@ test('reports every key on which replicas differ, and what each of them has, fro
       differing: 2,
       partitionsDiffering: 2,
     });
-    expect(told(report)).toEqual({
+    expect(answersByKey(report)).toEqual({
       newer: [
         ['n1', 'absent'],
         ['n2', 5],
@@ -112,23 +117,23 @@ test('reports every key on which replicas differ, and what each of them has, fro
   }
 });
 
-test('counts all differences, and lists no more than asked for', async () => {
+test('verify counts all differences, and lists no more than maxKeys', async () => {
   const { three, run } = await createFixture();
-  await three.hold(1, some(150));
+  await three.hold(1, makeRecords(150));
   const report = await run({ maxKeys: 10 });
   expect(report.differing).toBe(150);
   expect(report.keys).toHaveLength(10);
 });
 
-test('does not report a write in progress', async () => {
+test('verify does not report a write in progress', async () => {
   const { three, run } = await createFixture();
-  await three.hold(0, some(20));
-  await three.hold(1, some(20));
-  three.time.timers.after(500, () => void three.hold(2, some(20)));
+  await three.hold(0, makeRecords(20));
+  await three.hold(1, makeRecords(20));
+  three.time.timers.after(500, () => void three.hold(2, makeRecords(20)));
   expect(await run()).toMatchObject({ differing: 0, partitionsCompared: 256 });
 });
 
-test('reports which replica could not be compared, and compares the others', async () => {
+test('verify reports which replica could not be compared, and compares the others', async () => {
   const { three, far, run } = await createFixture();
   await three.hold(0, [put('missing')]);
   await three.hold(2, [put('missing')]);
@@ -138,7 +143,7 @@ test('reports which replica could not be compared, and compares the others', asy
   const report = await run();
   expect(report).toMatchObject({ partitionsCompared: 0, differing: 1 });
   expect(report.uncompared).toEqual([{ nodeId: 'n3', partitions: 256, reason: 'not connected' }]);
-  expect(told(report)).toEqual({
+  expect(answersByKey(report)).toEqual({
     missing: [
       ['n1', 0],
       ['n2', 'absent'],
@@ -148,11 +153,11 @@ test('reports which replica could not be compared, and compares the others', asy
 });
 
 test.each([2_000, 5_000])(
-  'waits %i ms for a replica that nobody hears, once, and compares the others',
+  'verify waits only once for %i ms for a replica that does not answer, and compares the others',
   async (timeoutMs) => {
     for (const from of ['n1', 'n9']) {
       const { three, far, run } = await createFixture(from);
-      await three.hold(0, some(200));
+      await three.hold(0, makeRecords(200));
       (far.get('n2') as FarPeer).silent = true;
       const { clock } = three.time;
       const beganMs = clock.monotonicMs();
@@ -167,12 +172,12 @@ test.each([2_000, 5_000])(
   },
 );
 
-test('reports which partition cannot be read, and compares the others', async () => {
+test('verify reports which partition cannot be read, and compares the others', async () => {
   const { three, far, run } = await createFixture();
-  await three.hold(0, some(20));
+  await three.hold(0, makeRecords(20));
   const torn = partitionOf(hashKey(Buffer.from('key/3'), false));
   const second = far.get('n2') as FarPeer;
-  second.twist = (kind, request, reply) =>
+  second.alterReply = (kind, request, reply) =>
     kind === 'keys' && (request as RpcRequest<'keys'>).partition === torn
       ? { kind: 'refused', code: 'STORE_FAILED', message: 'a block is damaged' }
       : reply;
@@ -182,9 +187,9 @@ test('reports which partition cannot be read, and compares the others', async ()
   expect(uncompared[0]?.reason).toContain(`partition ${torn} cannot be read (a block is damaged)`);
 });
 
-test('does not report a replica as equal if it could not be read again', async () => {
+test('verify does not report a replica as equal if it could not be read again', async () => {
   const { three, far, run } = await createFixture();
-  await three.hold(0, some(10));
+  await three.hold(0, makeRecords(10));
   for (const id of ['n2', 'n3']) {
     const peer = far.get(id) as FarPeer;
     peer.failing = (kind) =>
@@ -199,9 +204,9 @@ test('does not report a replica as equal if it could not be read again', async (
   ]);
 });
 
-test('reads nothing again after it was cancelled', async () => {
+test('verify starts no further reads after it was canceled', async () => {
   const { three, far, run } = await createFixture();
-  await three.hold(0, some(300));
+  await three.hold(0, makeRecords(300));
   const stop = new AbortController();
   const second = far.get('n2') as FarPeer;
   const read = second.read.bind(second);
@@ -210,10 +215,11 @@ test('reads nothing again after it was cancelled', async () => {
     read(...call);
   };
   await run({ signal: stop.signal });
+  // Only the first batch of 64 keys was read.
   expect(second.reads).toBe(64);
 });
 
-test('waits for a busy replica, and reports it if it stays busy', async () => {
+test('verify waits for a busy replica, and reports it if it stays busy', async () => {
   const { three, run } = await createFixture();
   await three.hold(0, [put('missing')]);
   const end = three.of(1).treeRpcs.beginOwnComparison();
@@ -226,11 +232,11 @@ test('waits for a busy replica, and reports it if it stays busy', async () => {
   ]);
 });
 
-test('reports a record that a replica cannot read', async () => {
+test('verify reports a record that a replica cannot read', async () => {
   const { three, far, run } = await createFixture();
   for (const node of NODES.keys()) await three.hold(node, [put('torn')]);
   const second = far.get('n2') as FarPeer;
-  second.twist = (kind, request, reply) => {
+  second.alterReply = (kind, request, reply) => {
     if (kind === 'digests') return { ...reply, equal: false, digests: new Uint8Array(256 * 8) };
     if (kind === 'segments') {
       const { groups, wide } = request as RpcRequest<'segments'>;
@@ -243,7 +249,7 @@ test('reports a record that a replica cannot read', async () => {
     kind === 'read'
       ? { kind: 'refused', code: 'RECORD_CORRUPT', message: 'fails its checksum' }
       : undefined;
-  expect(told(await run())).toEqual({
+  expect(answersByKey(await run())).toEqual({
     torn: [
       ['n1', 0],
       ['n2', 'refused'],
@@ -252,7 +258,7 @@ test('reports a record that a replica cannot read', async () => {
   });
 });
 
-test('does not report a tombstone that a replica has dropped below its horizon', async () => {
+test('verify does not report a tombstone that a replica has dropped below its horizon', async () => {
   const { three, far, run } = await createFixture();
   const gone: Held = { ...put('gone', 3), tombstone: true };
   for (const node of [0, 1]) await three.hold(node, [gone]);
@@ -269,21 +275,23 @@ test('does not report a tombstone that a replica has dropped below its horizon',
   expect((await run()).differing).toBe(0);
 });
 
-test('compares only replicas of the same partition', async () => {
+test('verify compares only replicas of the same partition', async () => {
   const { three, run } = await createFixture('n1', 2);
   // Each node has two thirds of the partitions.
-  for (const node of NODES.keys()) await three.hold(node, some(30));
-  await three.hold(2, some(60, 'more'));
+  for (const node of NODES.keys()) await three.hold(node, makeRecords(30));
+  await three.hold(2, makeRecords(60, 'more'));
   const { differing, partitionsCompared } = await run();
   expect(partitionsCompared).toBe(256);
   expect(differing).toBeGreaterThan(20);
   expect(differing).toBeLessThan(60);
 });
 
-test('reports its progress before each pair of replicas, and at the end', async () => {
+test('verify reports its progress before each pair of replicas, and at the end', async () => {
   const { three, run } = await createFixture();
-  await three.hold(0, some(3));
+  await three.hold(0, makeRecords(3));
   const progress: object[] = [];
   await run({ onProgress: (step) => void progress.push(step) });
-  expect(progress).toEqual([0, 3, 3].map((suspects, done) => ({ comparisons: 2, done, suspects })));
+  expect(progress).toEqual(
+    [0, 3, 3].map((candidates, done) => ({ comparisons: 2, done, candidates })),
+  );
 });
