@@ -34,11 +34,11 @@ export class Grant {
   }
 
   mayRead(key: Uint8Array): boolean {
-    return covers(this.#readable, key);
+    return matchesAnyPrefix(this.#readable, key);
   }
 
   mayWrite(key: Uint8Array): boolean {
-    return covers(this.#writable, key);
+    return matchesAnyPrefix(this.#writable, key);
   }
 
   /**
@@ -66,8 +66,8 @@ export const BUILT_IN_ROLES: ReadonlyMap<string, Grant> = new Map([
   ['node', ADMIN_GRANT],
 ]);
 
-/** Whether the key has one of the prefixes. Keys reserved for internal use are never covered. */
-function covers(prefixes: readonly Uint8Array[], key: Uint8Array): boolean {
+/** Whether the key has one of the prefixes. Keys reserved for internal use never match. */
+function matchesAnyPrefix(prefixes: readonly Uint8Array[], key: Uint8Array): boolean {
   for (let i = 0; i < prefixes.length; i++) {
     if (hasPrefix(key, prefixes[i] as Uint8Array)) return !isReserved(key);
   }

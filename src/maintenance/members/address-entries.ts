@@ -1,4 +1,6 @@
-// The entries of the address book, and how a start changes them. address-book.ts gives the reasons.
+// The address book stores the network address of every node, including this one. This file defines
+// its entries, and updates them at startup from the node's settings. address-book.ts explains why
+// the rules are needed.
 
 import type { Member } from '../../core/cluster/placement.js';
 import { findAddress, NO_ADDRESS } from '../../core/members/addresses.js';
@@ -28,8 +30,8 @@ export interface SelfEntry extends Entry {
   /** Its seeds and given addresses when a member last accepted it. */
   contacts?: readonly string[] | undefined;
   /**
-   * The settings gave all the other members new addresses at the same time as this node. The node
-   * may then belong to a clone of the whole cluster, apart from the original.
+   * True if this node and all other members got new addresses at the same time. That happens when
+   * someone copies the data folders of a whole cluster and starts the copy next to the original.
    */
   readonly isApart?: boolean | undefined;
   /**
@@ -40,6 +42,8 @@ export interface SelfEntry extends Entry {
 }
 
 /**
+ * How this node's address compares with its address at the previous startup:
+ *
  * - `moved`: the node advertises or listens at a new address.
  * - `same`: it is where it was at its last start.
  * - `first`: it has not moved, and its folder has no earlier settings: it is new, or from 0.4.0.
@@ -127,7 +131,7 @@ function buildPeerEntry(start: Start, before: PeerEntry, given: string | undefin
     const formerAddress = before.isUnconfirmed ? before.formerAddress : before.address;
     return { listed, address, given, isUnconfirmed: true, formerAddress };
   }
-  // At a first start, every setting looks changed, so none wins.
+  // At a first start there are no earlier settings to compare with, so keep the stored address.
   const address = start === 'first' ? before.address : latest;
   // Undefined rather than false, so that the field is left out of the JSON.
   const isUnconfirmed = before.isUnconfirmed || address === NO_ADDRESS || undefined;
