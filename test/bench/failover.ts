@@ -116,4 +116,5 @@ const twice = table(
   ]),
 );
 console.log([...longest, ...p99, ...twice].join('\n\n'));
-if (flags.page) await putInPage('failover', [machine, ...longest].join('\n\n'));
+if (flags.page && longest.length > 0)
+  await putInPage('failover', [machine, ...longest].join('\n\n'));

@@ -1,4 +1,4 @@
-// Measures the peak memory of `kvctl gateway` while its clients stall. README.md has the method.
+// Measures the peak memory of `kvctl gateway` while its clients stall. tools.md has the method.
 
 import { readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

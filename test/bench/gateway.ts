@@ -1,4 +1,4 @@
-// Measures `kvctl gateway` beside etcd's JSON gateway, with wrk. README.md has the method.
+// Measures `kvctl gateway` beside etcd's JSON gateway, with wrk. tools.md has the method.
 
 import { execFile } from 'node:child_process';
 import { writeFileSync } from 'node:fs';

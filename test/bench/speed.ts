@@ -1,4 +1,4 @@
-// Three nodes in alternating runs with three of etcd, and with Redis. README.md has the method.
+// Three nodes in alternating runs with three of etcd, and with Redis. tools.md has the method.
 // Progress goes to standard error, the table to standard output.
 
 import { randomUUID } from 'node:crypto';
