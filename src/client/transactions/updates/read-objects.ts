@@ -32,8 +32,8 @@ type Changes = Map<PropertyKey, unknown>;
 /**
  * The objects that a callback has read. An object itself is recognized by identity. To recognize
  * its spread copies too, an object with hidden fields gets a *tracker*: a property with a symbol as
- * its key, which a spread copies and JSON ignores. (The manual calls it a mark.) Each object has
- * its own symbol, so that `{ ...a, ...b }` keeps both trackers.
+ * its key, which a spread copies and JSON ignores. Each object has its own symbol, so that
+ * `{ ...a, ...b }` keeps both trackers.
  */
 export class ReadObjects {
   readonly jsonReads = new Map<OriginalPart, JsonRead>();
