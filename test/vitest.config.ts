@@ -82,6 +82,8 @@ export function project(
       // Generous, so that only a test that hangs fails, and not one on a slow machine.
       testTimeout: 300_000,
       hookTimeout: 300_000,
+      // Values in the names of `test.each` would be cut off after 40 characters.
+      chaiConfig: { truncateThreshold: 200 },
       expect: { poll: { timeout: 120_000 } },
       // The projects and the suites of CI share the transformed modules.
       experimental: { fsModuleCache: true },

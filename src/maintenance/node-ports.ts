@@ -50,8 +50,8 @@ export interface NodeSettings {
   readonly maxValueBytes: number;
   /** How memory is divided among the node's components. Default: the plan for 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
-  /** The intervals of background work. Default: {@link DEFAULT_TIMING}. */
-  readonly timing?: MaintenanceTiming;
+  /** The intervals of background work. */
+  readonly timing: MaintenanceTiming;
   /** Addresses at which to ask where the members are, if the list is outdated. Default: none. */
   readonly seeds?: readonly string[];
   /**

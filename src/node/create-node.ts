@@ -7,7 +7,6 @@ import { SMALL_MEMORY } from '../core/memory-plan.js';
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import type { Member, Placement } from '../core/cluster/placement.js';
-import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import { NodeCoordinator } from '../coordinator/coordinator.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
 import { createInitialList, idsOf } from '../core/members/member-list.js';
@@ -40,7 +39,7 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
   const { node: nodeId, cluster: clusterName, members, replication } = settings;
   const { clusterId = computeClusterId(clusterName, members, replication, settings.keyGroups) } =
     settings;
-  const { horizonLagMs, maxRequestMs } = settings.timing ?? DEFAULT_TIMING;
+  const { horizonLagMs, maxRequestMs } = settings.timing;
   const { revocations } = ports;
   let node: Node | undefined;
   const replica = await openLocalReplica({
@@ -115,7 +114,7 @@ export class Node {
     private readonly memberFeatures: MemberFeatures,
   ) {
     const { clock, timers, random, log } = ports;
-    const { node: nodeId, maxDriftMs, maxValueBytes, timing = DEFAULT_TIMING } = settings;
+    const { node: nodeId, maxDriftMs, maxValueBytes, timing } = settings;
     const sharedDeps = {
       clock,
       timers,

@@ -12,6 +12,8 @@ import { PeerLink } from '../../src/wire/links/peer-link.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { idleObserver } from '../features/observability/idle-observer.js';
 import { NO_SIZES } from '../support/record-sizes.js';
+import { NO_FAULTS } from '../../src/wire/links/link-faults.js';
+import { STANDALONE_SERVER } from '../support/fake-node.js';
 
 const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
 /** A node that calls another. */
@@ -45,6 +47,7 @@ export async function startRelay(
     address: target,
     selfId: nodeId,
     onState: () => {},
+    faults: NO_FAULTS,
     facts,
     clusterIdentity: () => facts.clusterIdentity ?? '',
     limits: DEFAULT_LIMITS,
@@ -72,6 +75,7 @@ export async function startRelay(
     callRpc: (kind, request, deadlineMs) => peer.callRpc(kind, request, deadlineMs),
   };
   const server = await startServer({
+    ...STANDALONE_SERVER,
     observer: idleObserver(),
     sizes: NO_SIZES,
     needs: () => [],

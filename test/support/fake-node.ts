@@ -51,6 +51,7 @@ import type { InjectedFaults } from '../../src/wire/links/link-faults.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { HEALTH_SERVICES } from '../../src/wire/messages/services.js';
 import { idleObserver } from '../features/observability/idle-observer.js';
+import { KvError } from '../../src/core/errors.js';
 
 export const MEMBERS: readonly Member[] = [
   { id: 'n1', address: '127.0.0.1:1', zone: 'z1' },
@@ -324,6 +325,20 @@ export interface FakeNodeOptions {
   readonly repairs?: NodeRepairs;
 }
 
+const notSupported = (): never => {
+  throw new KvError('NOT_SUPPORTED', 'this test has no real node');
+};
+
+/** The options of a server without a real node: it has no links, and lists every caller as a member. */
+export const STANDALONE_SERVER = {
+  members: { request: notSupported, progress: notSupported },
+  samplePartition: notSupported,
+  announcement: { intent: 'none', setIntent: notSupported, recordStoppingPeer: notSupported },
+  links: [],
+  mayForwardTo: () => true,
+  isListed: () => true,
+} satisfies Partial<ServerOptions>;
+
 /** Reports no differences and no peers. */
 export const NO_REPAIRS: NodeRepairs = {
   checkDisk: () => Promise.resolve({ records: 0, misread: 0, misreadKeys: [] }),
@@ -365,6 +380,7 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
   const { clusterIdentity = '', needs = [] } = options;
   const welcome = { ...welcomeOf(options.clusterName, options.members), clusterIdentity };
   const server = await startServer({
+    ...STANDALONE_SERVER,
     listen: options.listen ?? '127.0.0.1:0',
     coordinator,
     replica,

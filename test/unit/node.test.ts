@@ -8,6 +8,7 @@ import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime } from '../support/virtual-time.js';
 import { withSimCluster } from '../sim/world/sim-cluster.js';
 import { NO_OBSERVER } from '../support/no-observer.js';
+import { DEFAULT_TIMING } from '../../src/core/maintenance-timing.js';
 
 const introduced: IntroductionResponse = {
   kind: 'reply',
@@ -63,6 +64,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
       replication: 3,
       maxDriftMs: 500,
       maxValueBytes: 1_000,
+      timing: DEFAULT_TIMING,
     },
     {
       clock: time.clockWithSkew(skewMs),

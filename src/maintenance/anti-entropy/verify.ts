@@ -22,7 +22,6 @@ import { Pacer } from '../pace.js';
 const RECHECK_DELAY_MS = 1_000;
 /** The pause before retrying a replica that is comparing with another node. */
 const BUSY_PAUSE_MS = 250;
-const TIMEOUT_MS = 5_000;
 /** The time that is reserved before the deadline for reading the candidates again. */
 const RECHECK_BUDGET_MS = 5_000;
 
@@ -41,15 +40,15 @@ export interface VerifyPorts extends KeyReadPorts, PickDeps<'timers'> {
 
 export interface VerifyOptions {
   readonly deadlineMs: number;
-  /** Maximum number of keys in the report; all are counted. Default: 1,000. */
-  readonly maxKeys?: number;
+  /** Maximum number of keys in the report; all are counted. */
+  readonly maxKeys: number;
   /**
    * A replica that does not respond to a request within this time gets no more requests, and is
-   * reported as not compared. Default: 5 s.
+   * reported as not compared.
    */
-  readonly timeoutMs?: number;
-  readonly signal?: AbortSignal;
-  readonly onProgress?: (progress: VerifyProgress) => void;
+  readonly timeoutMs: number;
+  readonly signal: AbortSignal;
+  readonly onProgress: (progress: VerifyProgress) => void;
 }
 
 export interface VerifyProgress {
@@ -121,7 +120,7 @@ class Verification {
     private readonly signal: AbortSignal,
   ) {
     this.#placement = ports.placement();
-    const { deadlineMs, timeoutMs = TIMEOUT_MS } = options;
+    const { deadlineMs, timeoutMs } = options;
     this.#timeoutMs = timeoutMs;
     // Reserve time for the second phase, but never more than half of the remaining time.
     const halfMs = (deadlineMs - ports.clock.monotonicMs()) / 2;
@@ -272,7 +271,7 @@ class Verification {
 
   /** Reads the candidate keys again, counts those that still differ, and returns some of them. */
   async #recheckCandidates(): Promise<readonly KeyCopies[]> {
-    const { maxKeys = 1_000 } = this.options;
+    const { maxKeys } = this.options;
     const reported: KeyCopies[] = [];
     if (this.#candidates.size === 0) return reported;
     await sleep(this.ports.timers, RECHECK_DELAY_MS);
@@ -313,6 +312,6 @@ class Verification {
   }
 
   #reportProgress(comparisons: number, done: number): void {
-    this.options.onProgress?.({ comparisons, done, candidates: this.#candidates.size });
+    this.options.onProgress({ comparisons, done, candidates: this.#candidates.size });
   }
 }

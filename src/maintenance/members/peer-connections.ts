@@ -9,7 +9,6 @@ import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { buildReplicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
-import { DEFAULT_TIMING } from '../../core/maintenance-timing.js';
 import type { Layout } from '../../core/members/layout.js';
 import { createRefusedChangeError } from '../../core/members/member-change.js';
 import { idsOf } from '../../core/members/member-list.js';
@@ -210,7 +209,7 @@ export class PeerConnections implements BackgroundComponent {
 
   /** Tells the other members at once that this node's disk has become full. */
   announceFullDisk(): void {
-    const { node: nodeId, timing = DEFAULT_TIMING } = this.settings;
+    const { node: nodeId, timing } = this.settings;
     const ping = { from: nodeId, gossipUpdates: [], diskFull: true };
     const deadlineMs = this.ports.clock.monotonicMs() + timing.gossipMs;
     for (const peer of this.others) void peer.ping(ping, deadlineMs);

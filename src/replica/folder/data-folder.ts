@@ -84,7 +84,7 @@ export interface StoredServingState {
 export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly identity: FolderIdentity;
   /** The initial members according to the node's settings. Used only in an error message. */
-  readonly firstList?: Roster;
+  readonly firstList: Roster;
   /** The operator confirms that the folder has lost nothing, even if it appears to have. */
   readonly trustFolder: boolean;
   /** The features that this release supports. */
@@ -394,7 +394,7 @@ async function requireFolderOwner(store: Store, options: FolderOptions): Promise
   if (found === undefined) throw missingEntryError('identity');
   if (found.clusterId !== expected.clusterId) {
     if (found.clusterName === expected.clusterName) requireSameKeyGroups(found, expected);
-    const cells = firstList && findCellsMismatch(found.clusterId, expected.clusterName, firstList);
+    const cells = findCellsMismatch(found.clusterId, expected.clusterName, firstList);
     if (cells)
       throw createFixedSettingError(
         expected.nodeId,

@@ -24,7 +24,7 @@ import { decodeRpcResponse, encodeRpc } from '../messages/rpc-codecs.js';
 import { buildNodeHello } from '../messages/handshake.js';
 import { v1 } from '../messages/messages.js';
 import { encodeReplicaScan, decodeReplicaPage } from '../messages/range-codec.js';
-import { NO_FAULTS, type LinkFaults } from './link-faults.js';
+import type { LinkFaults } from './link-faults.js';
 import type { OutgoingCall } from '../channel/outgoing-call.js';
 import {
   OutgoingApply,
@@ -53,8 +53,8 @@ export interface PeerLinkOptions
   /** The configuration that all nodes of the cluster must share. It is sent in the handshake. */
   readonly facts: ClusterFacts;
   /** Returns the random id of this node's cluster. It is empty while unknown, and by default. */
-  readonly clusterIdentity?: () => string;
-  readonly faults?: LinkFaults;
+  readonly clusterIdentity: () => string;
+  readonly faults: LinkFaults;
   readonly onState: (state: PeerLinkState) => void;
 }
 
@@ -93,7 +93,7 @@ export class PeerLink implements Peer, CallCarrier {
 
   constructor(private readonly options: PeerLinkOptions) {
     this.nodeId = options.nodeId;
-    this.#faults = options.faults ?? NO_FAULTS;
+    this.#faults = options.faults;
     this.address = options.address;
     this.#channel = this.#connect();
   }

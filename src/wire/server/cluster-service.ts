@@ -67,11 +67,10 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   /** The version of the package. */
   readonly release: string;
   /** Absent if the membership cannot change. */
-  readonly members?: MemberChanges;
-  readonly observer?: NodeDiagnostics;
-  readonly samplePartition?: (partition: number) => Promise<SampleReport>;
-  /** Absent if the node does not accept announcements of planned stops. */
-  readonly announcement?: StopAnnouncements;
+  readonly members: MemberChanges;
+  readonly observer: NodeDiagnostics;
+  readonly samplePartition: (partition: number) => Promise<SampleReport>;
+  readonly announcement: StopAnnouncements;
   /**
    * Absent unless the node was started with --unsafe-faults. Without it, `Admin` rejects all calls.
    */
@@ -124,17 +123,14 @@ export interface NodeDiagnostics {
 /** Creates the handlers of the `Cluster` service. */
 export function createClusterService(options: ClusterServiceOptions): UntypedServiceImplementation {
   const { guard, welcome, release, limits, status, copies, repairs, clock, timers } = options;
-  const { samplePartition } = options;
   return toGrpcHandlers(options, CLUSTER_SERVICE, {
-    ...(options.members && createMembershipHandlers(timers, options.members)),
-    ...(options.observer && createDiagnosticHandlers(options.observer)),
-    ...(samplePartition && {
-      samplePartition({ partition }) {
-        requireAtMost(partition, PARTITIONS - 1, 'partition');
-        return samplePartition(partition);
-      },
-    }),
-    ...(options.announcement && createStopHandlers(options.announcement, welcome)),
+    ...createMembershipHandlers(timers, options.members),
+    ...createDiagnosticHandlers(options.observer),
+    samplePartition({ partition }) {
+      requireAtMost(partition, PARTITIONS - 1, 'partition');
+      return options.samplePartition(partition);
+    },
+    ...createStopHandlers(options.announcement, welcome),
     describe: () => welcomeToWire(welcome(), release),
     status: async (request) => statusToWire(await status(request)),
     async explain({ key, local, waitMs }, context) {

@@ -25,16 +25,15 @@ export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
 export interface ForwarderOptions {
   readonly nodeId: string;
   /** The current links to the other members. */
-  readonly links?: readonly Pick<
+  readonly links: readonly Pick<
     PeerLink,
     'nodeId' | 'address' | 'resolvedAddress' | 'state' | 'reconnectNow'
   >[];
   /**
    * Returns false if this node may be a clone (started from a copy of another node's data), and the
-   * member has not accepted it yet. The member may then belong to the original cluster. Default:
-   * true.
+   * member has not accepted it yet. The member may then belong to the original cluster.
    */
-  readonly mayForwardTo?: (member: string) => boolean;
+  readonly mayForwardTo: (member: string) => boolean;
   /** Absent if the node does not use TLS, and so accepts every connection. */
   readonly security?: NodeSecurity | undefined;
 }
@@ -149,8 +148,8 @@ export class Forwarder {
    */
   #getConnection(member: string, hasCertificate: boolean): UnaryCaller {
     const { nodeId, links, mayForwardTo, security } = this.options;
-    const link = links?.find((each) => each.nodeId === member);
-    if (link?.state.kind !== 'connected' || mayForwardTo?.(member) === false) {
+    const link = links.find((each) => each.nodeId === member);
+    if (link?.state.kind !== 'connected' || !mayForwardTo(member)) {
       const reason = link
         ? link.state.reason || `it has not accepted ${nodeId}`
         : 'it is not a member';

@@ -79,10 +79,10 @@ export interface PeerChannelOptions
   /** Returns the features that other nodes must currently support. */
   readonly needs: () => readonly string[];
   /**
-   * Returns whether a node is in the member list. If this option is set, nodes outside the list may
-   * connect too, but can only ping and make the RPCs that are open to non-members.
+   * Returns whether a node is in the member list. Nodes outside the list may connect too, but
+   * can only ping and make the RPCs that are open to non-members.
    */
-  readonly isListed?: ((nodeId: string) => boolean) | undefined;
+  readonly isListed: (nodeId: string) => boolean;
   /** What this node reports along with its responses, so that peers can tell if it lost writes. */
   readonly sender: SenderState;
   readonly limits: Limits;
@@ -177,7 +177,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   #isNonMember({ peerNodeId }: CallSource): boolean {
-    return this.options.isListed?.(peerNodeId) === false;
+    return !this.options.isListed(peerNodeId);
   }
 
   /**
@@ -190,8 +190,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       const clash = `another node also uses the id ${nodeId}, or this node dialed its own address`;
       return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
-    const admitsNonMembers = this.options.isListed !== undefined;
-    const mayJoin = admitsNonMembers && nodeId !== '' && hello.knows.includes(MEMBER_LIST_FEATURE);
+    const mayJoin = nodeId !== '' && hello.knows.includes(MEMBER_LIST_FEATURE);
     const namesCluster = hello.clusterId !== '';
     if (namesCluster && (mayJoin || idsOf(welcome.members).includes(nodeId))) {
       const hasAllOurFeatures = listMissing(hello.knows, welcome.knows ?? []).length === 0;

@@ -15,11 +15,12 @@ import type { Kv } from '../../../src/index.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { startClient, cutLink } from './sim-client.js';
+import { startClient, cutLink, NO_RESERVATION } from './sim-client.js';
 
 const keysOf = (kv: Kv<string>, queue = 'q') => getQueueAdmin(kv.queue(queue)).keys;
 const claim = (kv: Kv<string>, options: Partial<ClaimOptions> = {}, queue = 'q') =>
   claimJob(keysOf(kv, queue), {
+    ...NO_RESERVATION,
     leaseMs: 30_000,
     waitMs: 60_000,
     retries: 3,

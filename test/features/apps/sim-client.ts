@@ -81,3 +81,6 @@ export function injectRandomFault(
       return () => world.network.heal();
   }
 }
+
+/** The options of a job claim whose caller reserves no memory for the job's data. */
+export const NO_RESERVATION = { reserve: () => {}, release: () => {} };

@@ -8,6 +8,7 @@ import { systemPorts } from '../../../src/io/ports/system-ports.js';
 import { querySeed } from '../../../src/wire/links/seed.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
+import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 
 /**
  * Returns the peers that have not reached the node since its start, for which it waits to be ready.
@@ -26,7 +27,15 @@ test('a restarted node still waits for a peer that has only queried it as a seed
   const address = n1.endpoint;
   const facts = await withNode(address, cluster.settings, (client) => client.describe());
   const answer = await querySeed(
-    { ...systemPorts, address, facts, selfId: 'n2', limits: DEFAULT_LIMITS },
+    {
+      ...systemPorts,
+      address,
+      facts,
+      selfId: 'n2',
+      limits: DEFAULT_LIMITS,
+      clusterIdentity: () => '',
+      faults: NO_FAULTS,
+    },
     systemPorts.clock.monotonicMs() + 20_000,
     new AbortController().signal,
   );

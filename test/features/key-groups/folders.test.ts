@@ -33,6 +33,7 @@ function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
   return openOrReplaceFolder(createLevelStoreOpener(folder), {
     ...systemPorts,
     knows: KNOWN_FEATURES,
+    firstList: { members: [], replication: 1 },
     log: silentLog,
     identity: { clusterId, clusterName: 'test', nodeId: 'n1' },
     trustFolder: false,

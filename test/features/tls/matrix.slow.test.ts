@@ -15,6 +15,7 @@ import { days, TestCa, type IdentityOptions } from '../../support/identities.js'
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { askAs } from '../../support/unary-calls.js';
 import { listening, openTcp, openTls, verdictOn } from './raw-sockets.js';
+import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 
 const ADMITTED = ['admitted', 'admitted', 'admitted'];
 
@@ -36,6 +37,8 @@ describe.each([
     const facts = await askAs(cluster.fileOf('n1'), n1, (client) => client.describe());
     const { kind, reason } = await new Promise<PeerLinkState>((resolve) => {
       const link = new PeerLink({
+        clusterIdentity: () => '',
+        faults: NO_FAULTS,
         nodeId: 'n1',
         selfId: 'n2',
         address,

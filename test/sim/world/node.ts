@@ -23,6 +23,7 @@ import type { Peer } from '../../../src/io/messages/peer.js';
 import type { NodeSettings } from '../../../src/maintenance/node-ports.js';
 import { wrapCoordinator } from '../defects/wrap.js';
 import { NO_OBSERVER } from '../../support/no-observer.js';
+import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 
 /** The pause before another attempt to start a node that failed to start. */
 const START_AGAIN_MS = 500;
@@ -196,6 +197,7 @@ export class SimNode {
       facts,
       limits: DEFAULT_LIMITS,
       selfId: this.id,
+      faults: NO_FAULTS,
     };
     return createPeerLinks(shared, undefined, logOf(process));
   }

@@ -9,6 +9,7 @@ import type { ChannelBounds } from '../../../src/wire/channel/call-table.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 import { PeerLink } from '../../../src/wire/links/peer-link.js';
 import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../../support/fake-node.js';
+import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 
 /** The cluster identity of the fake node. */
 export const CLUSTER_IDENTITY = '00112233445566778899aabbccddeeff';
@@ -45,6 +46,8 @@ export function createOpeners(ports: Parameters<typeof createGrpcLinker>[0], add
   return {
     openPeer: (events, bounds) =>
       new PeerLink({
+        clusterIdentity: () => '',
+        faults: NO_FAULTS,
         ...ports,
         ...(bounds && { bounds }),
         limits: DEFAULT_LIMITS,

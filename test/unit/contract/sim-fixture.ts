@@ -57,6 +57,8 @@ function createFixture(kernel: Kernel, seed: number): ContractFixture {
       limits: DEFAULT_LIMITS,
       memory: SMALL_MEMORY,
       sizes: NO_SIZES,
+      links: [],
+      isListed: () => true,
       log: silentLog,
     }),
   );

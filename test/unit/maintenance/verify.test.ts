@@ -46,7 +46,16 @@ async function createFixture(nodeId: string = NODES[0], replication = 3): Promis
     three,
     far,
     run: (options = {}) =>
-      three.finish(verify(ports, { deadlineMs: clock.monotonicMs() + 30_000, ...options })),
+      three.finish(
+        verify(ports, {
+          deadlineMs: clock.monotonicMs() + 30_000,
+          maxKeys: 1_000,
+          timeoutMs: 5_000,
+          signal: new AbortController().signal,
+          onProgress: () => {},
+          ...options,
+        }),
+      ),
   };
 }
 

@@ -41,6 +41,7 @@ const openFolder = (opener: StoreOpener, identity = IDENTITY) =>
     random,
     trustFolder: false,
     knows: KNOWN_FEATURES,
+    firstList: { members: [], replication: 1 },
   });
 
 const put = async (opener: StoreOpener, key: Uint8Array, value: Uint8Array) => {
@@ -74,7 +75,14 @@ describe('a data folder', () => {
     const remains = createMemoryStoreOpener();
     await put(remains, SENTINEL_KEY, bytes('x'));
     const { clock } = createVirtualTime();
-    const options = { identity: IDENTITY, clock, random, trustFolder: true, knows: KNOWN_FEATURES };
+    const options = {
+      identity: IDENTITY,
+      clock,
+      random,
+      trustFolder: true,
+      knows: KNOWN_FEATURES,
+      firstList: { members: [], replication: 1 },
+    };
     const store = await ReopeningStore.open(remains);
     await expect(restoreSalvagedMetadata(store, options)).rejects.toThrow('nothing in it');
   });

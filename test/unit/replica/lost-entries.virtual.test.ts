@@ -56,6 +56,7 @@ function open(isAlone: boolean) {
     identity,
     trustFolder: false,
     knows: KNOWN_FEATURES,
+    firstList: { members: [], replication: 1 },
   };
   return openOrReplaceFolder(createLevelStoreOpener(folder), {
     ...options,

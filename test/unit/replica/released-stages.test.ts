@@ -31,6 +31,7 @@ async function openStore(isUpgraded: boolean): Promise<Store> {
     random: seededRandom(1),
     trustFolder: false,
     knows: KNOWN_FEATURES,
+    firstList: { members: [], replication: 1 },
   };
   const first = await openDataFolder(opener, options);
   const batch = first.store.batch();

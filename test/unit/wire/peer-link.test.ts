@@ -19,7 +19,7 @@ import type {
 } from '../../../src/io/messages/peer.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
-import { InjectedFaults } from '../../../src/wire/links/link-faults.js';
+import { InjectedFaults, NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 import { PeerLink, type PeerLinkOptions } from '../../../src/wire/links/peer-link.js';
 import { querySeed } from '../../../src/wire/links/seed.js';
 import {
@@ -74,6 +74,8 @@ afterEach(async () => {
 
 function link(address: string, options: Partial<PeerLinkOptions> = {}): PeerLink {
   const opened = new PeerLink({
+    clusterIdentity: () => '',
+    faults: NO_FAULTS,
     nodeId: 'n1',
     address,
     selfId: 'n2',
@@ -116,6 +118,8 @@ test('a node that is stopping asks no seed, and starts no timer for it', async (
     clock: systemClock,
     timers: { ...systemTimers, after },
     random: systemRandom,
+    clusterIdentity: () => '',
+    faults: NO_FAULTS,
   };
   const answer = await querySeed(options, systemClock.monotonicMs() + 5_000, AbortSignal.abort());
   expect(after).not.toHaveBeenCalled();

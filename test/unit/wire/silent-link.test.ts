@@ -11,6 +11,7 @@ import { PeerLink, type PeerLinkState } from '../../../src/wire/links/peer-link.
 import { startFakeNode, text, until, welcomeOf, type FakeNode } from '../../support/fake-node.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
+import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 
 // The sockets are real, and the timers of the links are virtual.
 
@@ -32,6 +33,8 @@ afterEach(async () => {
 async function openPeer() {
   const states: PeerLinkState[] = [];
   const peer = new PeerLink({
+    clusterIdentity: () => '',
+    faults: NO_FAULTS,
     nodeId: 'n1',
     address: proxy.endpoint,
     selfId: 'n2',

@@ -37,9 +37,9 @@ export interface ClaimOptions extends ClaimTerms {
    * Lets the caller reserve memory for a job's data before the job is claimed. If it throws,
    * `claimJob` rejects, and the job loses no attempt.
    */
-  readonly reserve?: (data: unknown) => void;
+  readonly reserve: (data: unknown) => void;
   /** Undoes `reserve` if the job could not be claimed after all. */
-  readonly release?: () => void;
+  readonly release: () => void;
 }
 
 export interface ClaimedJob {
@@ -224,9 +224,9 @@ class JobDispatcher {
         if (value instanceof UnreadableJob)
           await moveUnreadableJob(this.keys, { key, value, version });
         else {
-          waiter.reserve?.(value.data);
+          waiter.reserve(value.data);
           job = await this.#take({ key, value, version }, waiter);
-          if (job === undefined) waiter.release?.();
+          if (job === undefined) waiter.release();
         }
         waiter.isClaiming = false;
         // A waiter keeps trying while jobs are due, but each of them may turn out to be taken or

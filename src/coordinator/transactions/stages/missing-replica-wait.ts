@@ -58,6 +58,6 @@ export class MissingReplicaWait {
     if (this.#lastWarning === event) return;
     this.#lastWarning = event;
     const keys = this.stage.writes.map(({ key }) => Buffer.from(key).toString());
-    this.context.log?.warn({ event, keys }, WARNINGS[event]);
+    this.context.log.warn({ event, keys }, WARNINGS[event]);
   }
 }
