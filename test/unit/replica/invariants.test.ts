@@ -29,6 +29,7 @@ import {
   recordOf,
   scanOf,
 } from './fixtures.js';
+import { MAX_KEY_BYTES } from '../../../src/replica/cache/fingerprint.js';
 
 const KEY = bytes('k');
 
@@ -52,16 +53,21 @@ test('a record is never replaced by an older one', async () => {
 
 test('a key does not count as absent if the store returns too few values', async () => {
   let isShort = false;
+  let shortReads = 0;
   const opener = wrapStore(createMemoryStoreOpener(), (store) => ({
-    getMany: async (keys) => (await store.getMany(keys)).slice(isShort ? 1 : 0),
+    getMany: async (keys) => {
+      if (isShort) shortReads++;
+      return (await store.getMany(keys)).slice(isShort ? 1 : 0);
+    },
   }));
-  // Too long for the cache, so that it is read from the store.
-  const key = bytes('k'.repeat(100));
+  // Too long for the key index, so that it is read from the store.
+  const key = bytes('k'.repeat(MAX_KEY_BYTES + 1));
   const node = await openTestReplica(opener);
   await applyOne(node, key, recordOf(key, 2));
   isShort = true;
   expect(await readOne(node, key)).toMatchObject({ kind: 'found' });
   expect(await applyOne(node, key, recordOf(key, 1))).toMatchObject({ kind: 'kept' });
+  expect(shortReads).toBe(2);
   await closeReplica(node);
 });
 
