@@ -3,19 +3,20 @@ import type { Violation } from './evidence.js';
 /** Two writes of one connection, in a namespace that nothing else uses. */
 export interface WritePair {
   readonly namespace: string;
-  /** The API of the first write, which the connection saw succeed before it began the second. */
+  /** The API of the first write. The connection saw it succeed before it began the second. */
   readonly earlier: string;
+  /** The API of the second write. */
   readonly later: string;
   /** What the second write stored. A delete has no value. */
   readonly written: { readonly key: string; readonly value?: string; readonly version: string };
-  /** What a fresh scan of the namespace found afterwards. */
+  /** What a scan of the namespace found afterwards. */
   readonly found: readonly Required<WritePair['written']>[];
 }
 
 /**
- * Law `later-write-wins`. The key holds what the second write stored. Any other key of the first
- * write, such as that of a job or an event, has a lower version, so it would have been replaced
- * too.
+ * Checks the law `later-write-wins`: the key must hold what the second write stored. The first
+ * write may have stored other keys, such as a job or an event. None of them may have a higher
+ * version than the second write, or a later write to such a key could have lost.
  */
 export function checkLaterWrite({
   namespace,

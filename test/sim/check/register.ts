@@ -1,4 +1,7 @@
-import { settleUnknown } from './unknown-outcomes.js';
+// A linearizability checker for the history of one key, which it treats as a register with reads,
+// writes and compare-and-sets ("swaps", if they succeed).
+
+import { simplifyUnknownOutcomes } from './unknown-outcomes.js';
 
 /**
  * One call on a register. If `known` is false, the outcome is unknown: the call may have taken
@@ -32,49 +35,50 @@ export interface Judgement {
 export type Value = string | undefined;
 
 /**
- * The search builds an order by appending ("placing") calls. A state says which calls it has
- * placed so far. Calls are indexes into the list of known calls, which is sorted by start time.
+ * The search builds an order by appending ("placing") calls. A state says which calls it has placed
+ * so far. Calls are indexes into the list of the calls of known outcome, which is sorted by start
+ * time.
  */
 interface SearchState {
-  /** All calls before `first` are placed. `beyond` lists the later placed calls, ascending. */
-  readonly first: number;
-  readonly beyond: readonly number[];
+  readonly firstUnplaced: number;
+  /** The placed calls after `firstUnplaced`, ascending. All calls before it are placed. */
+  readonly placedAhead: readonly number[];
   /** The value of the register after the placed calls. */
-  readonly state: Value;
+  readonly current: Value;
   /**
    * A call of unknown outcome must not take effect twice. So this lists the indexes in {@link
    * Search.#repeatable} that the order has already used, ascending.
    */
-  readonly used: readonly number[];
+  readonly usedRepeatable: readonly number[];
 }
 
 /** The calls that may be placed next, sorted by start time, and their earliest return time. */
-interface Choice {
+interface NextCalls {
   readonly calls: readonly number[];
-  readonly endsAt: number;
+  readonly earliestReturn: number;
 }
 
 /**
- * Decides whether some order of the calls agrees with their answers and with real time. This is
- * the search of Wing and Gong (1993) with the cache of Lowe (2017), which visits each state once.
+ * Decides whether some order of the calls agrees with their results and with real time. This is the
+ * search of Wing and Gong (1993) with the cache of Lowe (2017), which visits each state once.
  *
  * There are too many orders to try them all. But each value is written only once, and that forces
  * most of the order (Gibbons and Korach 1997). A call "observes" a value if it reads the value, or
  * replaces it by compare-and-set. The search branches only where these rules leave a choice:
  *
  * - A read or failed compare-and-set changes nothing, so delaying it gains nothing. The search
- *   places it as soon as its answer agrees with the current value.
+ *   places it as soon as its result agrees with the current value.
  * - An overwritten value never comes back, though the register may be empty again. So the search
  *   keeps a value until it has placed all calls that observe it.
  * - Some writes matter to no call: none observes them, and none can have failed because of them.
- *   It places these as one group, alone or right before another write.
- * - It places a call of unknown outcome right before the call that needs its effect, or never.
+ *   The search places these as one group, alone or right before another write.
+ * - A call of unknown outcome is placed right before the call that needs its effect, or never.
  *
  * A history of thousands of calls then has a few thousand states. The search gives up when it has
  * seen more than `maxStates`.
  */
 export function judgeRegister(history: readonly RegisterCall[], maxStates = 300_000): Judgement {
-  return new Search(settleUnknown(history)).run(maxStates);
+  return new Search(simplifyUnknownOutcomes(history)).run(maxStates);
 }
 
 class Search {
@@ -87,15 +91,17 @@ class Search {
   readonly #unknownSwaps = new Map<Value, RegisterCall[]>();
   /**
    * The calls of unknown outcome that could fit more than once: writes, and compare-and-sets that
-   * expect an empty register. The others expect a value, which never comes back.
+   * expect an empty register. Any other compare-and-set fits only once, because the value that it
+   * expects never comes back.
    */
   readonly #repeatable: readonly RegisterCall[];
-  /** The equivalence class of each of these calls. Calls of one class are interchangeable. */
+  /** The equivalence class of each repeatable call. Calls of one class are interchangeable. */
   readonly #classes: readonly string[];
   /**
-   * For each call, whether it is a write that no call depends on, so another may hide it at once.
+   * For each call, whether it is a write that no call depends on, so that it may be overwritten at
+   * once.
    */
-  readonly #isBlind: readonly boolean[];
+  readonly #isIrrelevant: readonly boolean[];
   readonly #earliestEmptyCache = new Map<Value, number>();
   readonly #seen = new Set<string>();
   readonly #stack: SearchState[] = [];
@@ -115,12 +121,12 @@ class Search {
       ({ kind, expected }) => kind === 'write' || expected === undefined,
     );
     this.#classes = this.#repeatable.map((call, i) => this.#classOf(call, i));
-    const writtenFrom = beginningsOfValues(ordered);
+    const writtenFrom = findWriteStarts(ordered);
     const failedSwapTimes = [...this.#failedSwaps.values()].flat().map((i) => {
       const { expected, return: by } = this.#call(i);
       return { from: writtenFrom.get(expected) ?? Number.NEGATIVE_INFINITY, by };
     });
-    this.#isBlind = this.#calls.map(
+    this.#isIrrelevant = this.#calls.map(
       (call) =>
         call.kind === 'write' &&
         call.value !== undefined &&
@@ -134,159 +140,179 @@ class Search {
 
   run(maxStates: number): Judgement {
     let until = Number.NEGATIVE_INFINITY;
-    this.#add({ first: 0, beyond: [], state: undefined, used: [] });
-    for (let at = this.#stack.pop(); at !== undefined; at = this.#stack.pop()) {
-      if (at.first === this.#calls.length) return { verdict: 'linearizable', until: Infinity };
+    this.#add({ firstUnplaced: 0, placedAhead: [], current: undefined, usedRepeatable: [] });
+    for (let state = this.#stack.pop(); state !== undefined; state = this.#stack.pop()) {
+      if (state.firstUnplaced === this.#calls.length)
+        return { verdict: 'linearizable', until: Infinity };
       if (this.#seen.size > maxStates) return { verdict: 'undecided', until };
-      const choice = this.#choiceOf(at.first, at.beyond);
-      until = Math.max(until, choice.endsAt);
-      this.#branch(at, choice);
+      const nextCalls = this.#findNextCalls(state.firstUnplaced, state.placedAhead);
+      until = Math.max(until, nextCalls.earliestReturn);
+      this.#branch(state, nextCalls);
     }
     return { verdict: 'illegal', until };
   }
 
-  /**
-   * Pushes the states that may follow. It pushes the likeliest last, so that it is tried first.
-   */
-  #branch(at: SearchState, { calls, endsAt }: Choice): void {
-    const { state } = at;
-    const swap = calls.find((i) => this.#swapsFrom(i, state));
+  /** Pushes the states that may follow. The likeliest comes last, so that it is tried first. */
+  #branch(state: SearchState, { calls, earliestReturn }: NextCalls): void {
+    const { current } = state;
+    const swap = calls.find((i) => this.#swapsFrom(i, current));
     // This order leads nowhere if a call other than the swap still needs the value.
-    if (state !== undefined && this.#observersLeft(at, state) > (swap === undefined ? 0 : 1))
+    if (current !== undefined && this.#observersLeft(state, current) > (swap === undefined ? 0 : 1))
       return;
-    if (swap === undefined || state === undefined) {
-      const blind = calls.filter((i) => this.#isBlind[i]);
-      if (blind.length > 0) this.#place(at, blind, this.#call(blind[0] as number).value);
-      this.#placeUnknown(at, calls, endsAt);
+    if (swap === undefined || current === undefined) {
+      const irrelevant = calls.filter((i) => this.#isIrrelevant[i]);
+      if (irrelevant.length > 0)
+        this.#place(state, irrelevant, this.#call(irrelevant[0] as number).value);
+      this.#placeUnknown(state, calls, earliestReturn);
       for (const i of calls.toReversed()) {
         const { kind, value } = this.#call(i);
-        if (kind === 'write' && this.#isBlind[i] !== true) this.#place(at, [...blind, i], value);
+        if (kind === 'write' && this.#isIrrelevant[i] !== true)
+          this.#place(state, [...irrelevant, i], value);
       }
     }
     for (const i of calls) {
-      if (this.#swapsFrom(i, state)) this.#place(at, [i], this.#call(i).value);
+      if (this.#swapsFrom(i, current)) this.#place(state, [i], this.#call(i).value);
     }
   }
 
   /** Places calls of unknown outcome if one of the possible next calls needs their effect. */
-  #placeUnknown(at: SearchState, calls: readonly number[], endsAt: number): void {
+  #placeUnknown(state: SearchState, calls: readonly number[], earliestReturn: number): void {
     const next = calls.map((i) => this.#call(i));
     const needsEmpty = next.some(({ kind, value, swapped, expected }) =>
       kind === 'read' ? value === undefined : kind === 'cas' && swapped && expected === undefined,
     );
     const needsOtherValue = next.some(
-      ({ kind, swapped, expected }) => kind === 'cas' && !swapped && expected === at.state,
+      ({ kind, swapped, expected }) => kind === 'cas' && !swapped && expected === state.current,
     );
-    if (needsEmpty && at.state !== undefined) this.#emptyRegister(at, endsAt);
-    if (needsOtherValue) this.#changeValue(at, endsAt);
+    if (needsEmpty && state.current !== undefined) this.#emptyRegister(state, earliestReturn);
+    if (needsOtherValue) this.#changeValue(state, earliestReturn);
   }
 
-  /** Empties the register by calls of unknown outcome that began up to `endsAt`. */
-  #emptyRegister(at: SearchState, endsAt: number): void {
+  /** Empties the register by calls of unknown outcome that began up to `earliestReturn`. */
+  #emptyRegister(state: SearchState, earliestReturn: number): void {
     // Compare-and-sets from this value are of no use later, so they are preferred to writes.
-    if (this.#earliestEmpty(at.state) <= endsAt) {
-      this.#add({ ...at, state: undefined });
+    if (this.#earliestEmpty(state.current) <= earliestReturn) {
+      this.#add({ ...state, current: undefined });
       return;
     }
     const empties = ({ kind, call, value }: RegisterCall): boolean =>
-      kind === 'write' && Math.max(call, this.#earliestEmpty(value)) <= endsAt;
-    this.#tryEachClass(at, empties, () => undefined);
+      kind === 'write' && Math.max(call, this.#earliestEmpty(value)) <= earliestReturn;
+    this.#tryEachClass(state, empties, () => undefined);
   }
 
-  /** Changes the value by one call of unknown outcome that began up to `endsAt`. */
-  #changeValue(at: SearchState, endsAt: number): void {
-    const { state } = at;
+  /** Changes the value by one call of unknown outcome that began up to `earliestReturn`. */
+  #changeValue(state: SearchState, earliestReturn: number): void {
+    const { current } = state;
     const changes = ({ kind, call, value }: RegisterCall): boolean =>
-      call <= endsAt && value !== state && (kind === 'write' || state === undefined);
-    this.#tryEachClass(at, changes, ({ value }) => value);
-    if (state === undefined) return;
-    for (const { call, value } of this.#unknownSwaps.get(state) ?? []) {
-      if (call <= endsAt) this.#add({ ...at, state: value });
+      call <= earliestReturn && value !== current && (kind === 'write' || current === undefined);
+    this.#tryEachClass(state, changes, ({ value }) => value);
+    if (current === undefined) return;
+    for (const { call, value } of this.#unknownSwaps.get(current) ?? []) {
+      if (call <= earliestReturn) this.#add({ ...state, current: value });
     }
   }
 
   /** Of each equivalence class, uses the first call that fits and is not used yet. */
   #tryEachClass(
-    at: SearchState,
+    state: SearchState,
     fits: (call: RegisterCall) => boolean,
     valueAfter: (call: RegisterCall) => Value,
   ): void {
     const tried = new Set<string | undefined>();
     for (const [i, call] of this.#repeatable.entries()) {
-      if (!fits(call) || tried.has(this.#classes[i]) || at.used.includes(i)) continue;
+      if (!fits(call) || tried.has(this.#classes[i]) || state.usedRepeatable.includes(i)) continue;
       tried.add(this.#classes[i]);
-      this.#add({ ...at, state: valueAfter(call), used: [...at.used, i].sort((a, b) => a - b) });
+      this.#add({
+        ...state,
+        current: valueAfter(call),
+        usedRepeatable: [...state.usedRepeatable, i].sort((a, b) => a - b),
+      });
     }
   }
 
-  /** Adds the state in which these calls come next. All must belong to the current `Dropdown`. */
-  #place({ first, beyond, used }: SearchState, calls: readonly number[], state: Value): void {
-    this.#add({ ...this.#after(first, beyond, calls), state, used });
+  /**
+   * Adds the state that follows once `calls` are placed. They must be among the {@link NextCalls}.
+   */
+  #place(
+    { firstUnplaced, placedAhead, usedRepeatable }: SearchState,
+    calls: readonly number[],
+    current: Value,
+  ): void {
+    this.#add({ ...this.#after(firstUnplaced, placedAhead, calls), current, usedRepeatable });
   }
 
+  /** Returns the two fields of a state after `calls` are placed too. */
   #after(
-    first: number,
-    beyond: readonly number[],
+    firstUnplaced: number,
+    placedAhead: readonly number[],
     calls: readonly number[],
-  ): Pick<SearchState, 'first' | 'beyond'> {
-    const placed = [...beyond, ...calls].sort((a, b) => a - b);
-    let next = first;
-    while (placed[next - first] === next) next++;
-    return { first: next, beyond: placed.slice(next - first) };
+  ): Pick<SearchState, 'firstUnplaced' | 'placedAhead'> {
+    const placed = [...placedAhead, ...calls].sort((a, b) => a - b);
+    let next = firstUnplaced;
+    while (placed[next - firstUnplaced] === next) next++;
+    return { firstUnplaced: next, placedAhead: placed.slice(next - firstUnplaced) };
   }
 
   /** Places all calls that fit and change nothing. Then pushes the state, if it is new. */
-  #add({ first: from, beyond: early, state, used }: SearchState): void {
-    let [first, beyond] = [from, early];
+  #add({
+    firstUnplaced: from,
+    placedAhead: initialAhead,
+    current,
+    usedRepeatable,
+  }: SearchState): void {
+    let [firstUnplaced, placedAhead] = [from, initialAhead];
     for (;;) {
-      const { calls } = this.#choiceOf(first, beyond);
-      const fitting = calls.filter((i) => this.#changesNothing(i, state));
+      const { calls } = this.#findNextCalls(firstUnplaced, placedAhead);
+      const fitting = calls.filter((i) => this.#changesNothing(i, current));
       if (fitting.length === 0) break;
-      ({ first, beyond } = this.#after(first, beyond, fitting));
+      ({ firstUnplaced, placedAhead } = this.#after(firstUnplaced, placedAhead, fitting));
     }
-    const at = { first, beyond, state, used };
-    const held = state === undefined ? '' : this.#matters(at, state) ? `=${state}` : '*';
-    const key = `${first} ${beyond.join(',')} ${used.join(',')} ${held}`;
+    const state = { firstUnplaced, placedAhead, current, usedRepeatable };
+    // States are equivalent if they differ only in a value that no remaining call cares about.
+    const valueKey =
+      current === undefined ? '' : this.#matters(state, current) ? `=${current}` : '*';
+    const key = `${firstUnplaced} ${placedAhead.join(',')} ${usedRepeatable.join(',')} ${valueKey}`;
     if (this.#seen.has(key)) return;
     this.#seen.add(key);
-    this.#stack.push(at);
+    this.#stack.push(state);
   }
 
-  #choiceOf(first: number, beyond: readonly number[]): Choice {
+  /** A call may come next only if no unplaced call had returned before it began. */
+  #findNextCalls(firstUnplaced: number, placedAhead: readonly number[]): NextCalls {
     const calls: number[] = [];
-    let endsAt = Infinity;
+    let earliestReturn = Infinity;
     let next = 0;
-    for (let i = first; i < this.#calls.length; i++) {
-      if (beyond[next] === i) {
+    for (let i = firstUnplaced; i < this.#calls.length; i++) {
+      if (placedAhead[next] === i) {
         next++;
         continue;
       }
       const call = this.#call(i);
-      if (call.call > endsAt) break;
+      if (call.call > earliestReturn) break;
       calls.push(i);
-      endsAt = Math.min(endsAt, call.return);
+      earliestReturn = Math.min(earliestReturn, call.return);
     }
-    return { calls, endsAt };
+    return { calls, earliestReturn };
   }
 
-  #changesNothing(i: number, state: Value): boolean {
+  #changesNothing(i: number, current: Value): boolean {
     const { kind, value, expected, swapped } = this.#call(i);
-    return kind === 'read' ? value === state : kind === 'cas' && !swapped && expected !== state;
+    return kind === 'read' ? value === current : kind === 'cas' && !swapped && expected !== current;
   }
 
-  #swapsFrom(i: number, state: Value): boolean {
+  #swapsFrom(i: number, current: Value): boolean {
     const { kind, expected, swapped } = this.#call(i);
-    return kind === 'cas' && swapped && expected === state;
+    return kind === 'cas' && swapped && expected === current;
   }
 
   /** Counts the unplaced calls that observe the value. */
-  #observersLeft(at: SearchState, value: Value): number {
-    return countLeft(at, this.#observers.get(value));
+  #observersLeft(state: SearchState, value: Value): number {
+    return countLeft(state, this.#observers.get(value));
   }
 
   /** Whether any remaining call can tell this value from other values. */
-  #matters(at: SearchState, value: Value): boolean {
-    const left = this.#observersLeft(at, value) + countLeft(at, this.#failedSwaps.get(value));
+  #matters(state: SearchState, value: Value): boolean {
+    const left = this.#observersLeft(state, value) + countLeft(state, this.#failedSwaps.get(value));
     return left > 0 || this.#unknownSwaps.has(value);
   }
 
@@ -298,6 +324,7 @@ class Search {
     if (value === undefined) return Number.NEGATIVE_INFINITY;
     const known = this.#earliestEmptyCache.get(value);
     if (known !== undefined) return known;
+    // Ends the recursion if the compare-and-sets form a cycle.
     this.#earliestEmptyCache.set(value, Infinity);
     const ways = (this.#unknownSwaps.get(value) ?? []).map((swap) =>
       Math.max(swap.call, this.#earliestEmpty(swap.value)),
@@ -307,6 +334,7 @@ class Search {
     return from;
   }
 
+  /** Names the equivalence class of repeatable call `i`. A unique call is named by its index. */
   #classOf({ kind, call, value }: RegisterCall, i: number): string {
     if (value === undefined) return kind;
     const swaps = this.#unknownSwaps.get(value) ?? [];
@@ -323,7 +351,7 @@ class Search {
 }
 
 /** When the call that writes each value began. */
-function beginningsOfValues(calls: readonly RegisterCall[]): ReadonlyMap<Value, number> {
+function findWriteStarts(calls: readonly RegisterCall[]): ReadonlyMap<Value, number> {
   const beginnings = new Map<Value, number>();
   for (const { kind, known, swapped, call, value } of calls) {
     const writes = kind === 'write' || (kind === 'cas' && (swapped || !known));
@@ -334,10 +362,14 @@ function beginningsOfValues(calls: readonly RegisterCall[]): ReadonlyMap<Value, 
   return beginnings;
 }
 
-function countLeft({ first, beyond }: SearchState, calls: readonly number[] = []): number {
+/** Counts the `calls`, given in ascending order, that are not placed yet. */
+function countLeft(
+  { firstUnplaced, placedAhead }: SearchState,
+  calls: readonly number[] = [],
+): number {
   let left = 0;
-  for (let k = calls.length - 1; k >= 0 && (calls[k] as number) >= first; k--) {
-    if (!beyond.includes(calls[k] as number)) left++;
+  for (let k = calls.length - 1; k >= 0 && (calls[k] as number) >= firstUnplaced; k--) {
+    if (!placedAhead.includes(calls[k] as number)) left++;
   }
   return left;
 }

@@ -4,6 +4,7 @@ import { planMemory } from '../../../src/core/memory-plan.js';
 
 const MIB = 1024 * 1024;
 const PLAN = planMemory(256 * MIB);
+/** The flags with which `PLAN` limits the young and the old generation of the heap. */
 const [YOUNG, OLD] = ['--max-semi-space-size=4', '--max-old-space-size=1280'];
 
 test.each([
@@ -13,10 +14,10 @@ test.each([
   ['--max-old-space-size-percentage=50', [YOUNG]],
   ['--max-heap-size=2048', []],
   [`${YOUNG} ${OLD}`, []],
-])('with %s, a node adds %j', (given, flags) => {
+])('a node that is started with %s adds only the missing heap flags, %j', (given, flags) => {
   expect(missingHeapFlags(PLAN, given, 4096 * MIB)).toEqual(flags);
 });
 
-test('in a small container, the heap may take all of it', () => {
+test('the old generation may fill a container that is smaller than its planned limit', () => {
   expect(missingHeapFlags(PLAN, '', 512 * MIB)).toEqual([YOUNG, '--max-old-space-size=512']);
 });

@@ -1,3 +1,6 @@
+// Tests `kv.counter` against fake nodes, in virtual time. Current nodes add to a counter
+// themselves. With older nodes, the SDK reads the counter and replaces it by compare-and-set.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -9,7 +12,9 @@ import { runUntilSettled, runUntilResolved } from './run-until.js';
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
 const HANG: Behavior = { kind: 'hang', stores: false };
-const WITHOUT_TTL = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
+const FEATURES_WITHOUT_TTL = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
+
+const kindsSentTo = (cluster: FakeCluster) => cluster.sent.map(({ kind }) => kind);
 
 /** What can happen to a call: it is lost on the way there or back, refused, or slow. */
 const anyTrouble = fc.constantFrom<Behavior>(
@@ -22,10 +27,10 @@ const anyTrouble = fc.constantFrom<Behavior>(
 );
 
 describe.each([
-  { nodes: 'nodes that add', adds: true },
-  { nodes: 'nodes of the first release', adds: false },
+  { nodes: 'nodes that can add', adds: true },
+  { nodes: 'older nodes that cannot add', adds: false },
 ])('a counter on $nodes', ({ adds }) => {
-  function clusterOf(): FakeCluster {
+  function createCluster(): FakeCluster {
     const cluster = new FakeCluster();
     cluster.knows = adds ? KNOWN_FEATURES : [];
     cluster.adds = adds;
@@ -35,7 +40,7 @@ describe.each([
   test('counts every addition once, whatever happens to its calls', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(anyTrouble, { maxLength: 40 }), async (script) => {
-        const cluster = clusterOf();
+        const cluster = createCluster();
         const kvs = await Promise.all([0, 1, 2].map(() => cluster.connect()));
         cluster.script = [...script];
         const given = kvs.flatMap((kv) =>
@@ -57,9 +62,9 @@ describe.each([
             sum += delta;
           } else if (result.outcome === 'unknown') {
             const { requestId = '' } = result;
-            const became = await runUntilResolved(cluster, kv.outcome(requestId));
-            expect(became.result).toMatch(/applied|never|lost/);
-            if (became.result === 'applied') sum += delta;
+            const outcome = await runUntilResolved(cluster, kv.outcome(requestId));
+            expect(outcome.result).toMatch(/applied|never|lost/);
+            if (outcome.result === 'applied') sum += delta;
           }
         }
         expect(await runUntilResolved(cluster, kv.counter('n').get())).toBe(sum);
@@ -69,15 +74,15 @@ describe.each([
   });
 
   test('gives concurrent callers their partial sums, in the order of their calls', async () => {
-    const cluster = clusterOf();
+    const cluster = createCluster();
     const counter = (await cluster.connect()).counter('n');
     const deltas = [1, 2, 3, -1, -5, 10];
     const sums = await runUntilResolved(cluster, Promise.all(deltas.map((n) => counter.add(n))));
     expect(sums).toEqual([1, 3, 6, 5, 0, 10]);
   });
 
-  test('lets none of many connections wait for long', async () => {
-    const cluster = clusterOf();
+  test('starves none of several connections that compete for it', async () => {
+    const cluster = createCluster();
     const untilMs = cluster.time.clock.monotonicMs() + 3_000;
     const counting = Array.from({ length: 4 }, async () => {
       const counter = (await cluster.connect()).counter('hits');
@@ -92,8 +97,8 @@ describe.each([
     expect(Math.min(...added)).toBeGreaterThan(10);
   });
 
-  test('applies the timeout of each addition, also behind a slower one', async () => {
-    const cluster = clusterOf();
+  test('times out an addition on time, even if it waits behind an addition with a longer timeout', async () => {
+    const cluster = createCluster();
     const counter = (await cluster.connect()).counter('n');
     for (const node of cluster.nodes) node.behavior = HANG;
     const first = counter.add(1, { timeoutMs: 5_000 });
@@ -107,8 +112,8 @@ describe.each([
     expect(await runUntilSettled(cluster, both)).toEqual([1, 2]);
   });
 
-  test('refuses keys with other values, and sums beyond the safe integers', async () => {
-    const cluster = clusterOf();
+  test('refuses a key that holds no counter, and a sum beyond the safe integers', async () => {
+    const cluster = createCluster();
     const kv = await cluster.connect();
     await runUntilResolved(cluster, kv.put('n', 'twelve', LINEARIZABLE));
     const error = await runUntilSettled(cluster, kv.counter('n').add(1));
@@ -135,7 +140,7 @@ describe.each([
     const startTtlMs = { expired: 1, lasting: undefined, expiring: 180_000 };
     await fc.assert(
       fc.asyncProperty(anyStart, fc.array(anyCall, { maxLength: 5 }), async (start, calls) => {
-        const cluster = clusterOf();
+        const cluster = createCluster();
         const kv = await cluster.connect();
         let expected: { sum: number; ttlMs: number | undefined } | undefined;
         if (start !== 'absent') {
@@ -152,6 +157,7 @@ describe.each([
         const adding = calls.map(({ delta, ttlMs }) => kv.counter('n').add(delta, { ttlMs }));
         expect(await runUntilResolved(cluster, Promise.all(adding))).toEqual(sums);
         const entry = await runUntilResolved(cluster, kv.getEntry('n'));
+        // The calls take a few milliseconds, so the remaining time is rounded to whole minutes.
         const leftMs = entry?.expiresAtMs && entry.expiresAtMs - cluster.time.clock.wallMs();
         const ttlMs = leftMs && Math.round(leftMs / 60_000) * 60_000;
         expect(entry && { sum: Number(entry.value), ttlMs }).toEqual(expected);
@@ -161,7 +167,7 @@ describe.each([
   });
 
   test('stays absent when 0 is added', async () => {
-    const cluster = clusterOf();
+    const cluster = createCluster();
     const kv = await cluster.connect();
     expect(await runUntilResolved(cluster, kv.counter('n').add(0))).toBe(0);
     expect(await runUntilResolved(cluster, kv.get('n'))).toBeUndefined();
@@ -178,20 +184,24 @@ describe('additions of one connection to one key', () => {
   });
 
   test.each<[string, (kv: Kv<string>, n: number) => Promise<unknown>, number]>([
-    ['a time to live', (kv, n) => kv.counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {}), 200],
-    ['adding nothing', (kv, n) => kv.counter('n').add(n % 2), 100],
     [
-      'the method',
+      'their time to live',
+      (kv, n) => kv.counter('n').add(1, n % 2 ? { ttlMs: 60_000 + n } : {}),
+      200,
+    ],
+    ['whether they add 0', (kv, n) => kv.counter('n').add(n % 2), 100],
+    [
+      'their method, `add` or `touch`',
       (kv, n) => (n % 2 ? kv.touch('n', { ttlMs: 60_000 }) : kv.counter('n').add()),
       100,
     ],
     [
-      'timeout and signal',
+      'their timeout and signal',
       (kv, n) =>
         kv.counter('n').add(1, { timeoutMs: 1_000 + n, signal: new AbortController().signal }),
       200,
     ],
-  ])('share one write if every other one differs in %s', async (_, call, sum) => {
+  ])('share one write, even if they differ in %s', async (_, call, sum) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     await runUntilResolved(
@@ -202,16 +212,16 @@ describe('additions of one connection to one key', () => {
     expect(await runUntilResolved(cluster, kv.counter('n').get())).toBe(sum);
   });
 
-  test('of both signs need no read, and get their own sums', async () => {
+  test('need no read and get their own sums, even if their signs differ', async () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const adds = Array.from({ length: 201 }, (_, n) => counter.add(n % 2 ? -1 : 1));
     const sums = await runUntilResolved(cluster, Promise.all(adds));
     expect(sums).toEqual(adds.map((_, n) => (n % 2 ? 0 : 1)));
-    expect(cluster.sent.map(({ kind }) => kind)).toEqual(['put', 'put', 'put']);
+    expect(kindsSentTo(cluster)).toEqual(['put', 'put', 'put']);
   });
 
-  test('of both signs never exceed the safe integers in an intermediate sum', async () => {
+  test('never exceed the safe integers in an intermediate sum, even if their signs differ', async () => {
     const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const most = Number.MAX_SAFE_INTEGER;
@@ -275,7 +285,7 @@ describe('additions of one connection to one key', () => {
     expect(await runUntilResolved(cluster, kv.counter('n').add(2))).toBe(7);
   });
 
-  test('end with the connection, after its grace period', async () => {
+  test('finish if they began before the connection was closed, and fail afterward', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const done = kv.counter('n').add(1);
@@ -288,25 +298,23 @@ describe('additions of one connection to one key', () => {
   });
 });
 
-const kindsSentTo = (cluster: FakeCluster) => cluster.sent.map(({ kind }) => kind);
-
 describe('an addition with a time to live', () => {
-  const WINDOW = { ttlMs: 60_000 };
+  const WITH_TTL = { ttlMs: 60_000 };
 
   test('takes one request, however many connections compete', async () => {
     const cluster = new FakeCluster();
     const kvs = await Promise.all([0, 1, 2, 3].map(() => cluster.connect()));
-    const adds = kvs.flatMap((kv) => [0, 1].map((delta) => kv.counter('n').add(delta, WINDOW)));
+    const adds = kvs.flatMap((kv) => [0, 1].map((delta) => kv.counter('n').add(delta, WITH_TTL)));
     expect(Math.max(...(await runUntilResolved(cluster, Promise.all(adds))))).toBe(4);
     expect(kindsSentTo(cluster)).toEqual(['put', 'put', 'put', 'put']);
   });
 
-  test('is not sent to nodes that lack the feature, which still add without one', async () => {
+  test('uses compare-and-set on nodes that can add only without a time to live', async () => {
     const cluster = new FakeCluster();
-    cluster.knows = WITHOUT_TTL;
+    cluster.knows = FEATURES_WITHOUT_TTL;
     const counter = (await cluster.connect()).counter('n');
     await runUntilResolved(cluster, counter.add(1));
-    await runUntilResolved(cluster, counter.add(1, WINDOW));
+    await runUntilResolved(cluster, counter.add(1, WITH_TTL));
     expect(kindsSentTo(cluster)).toEqual(['put', 'get', 'put']);
   });
 
@@ -317,7 +325,7 @@ describe('an addition with a time to live', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [first];
-    const adding = kv.counter('n').add(2, WINDOW);
+    const adding = kv.counter('n').add(2, WITH_TTL);
     await cluster.time.advance(1);
     expect(kindsSentTo(cluster)).toEqual(['put']);
     cluster.addsWithTtl = false;
@@ -326,7 +334,7 @@ describe('an addition with a time to live', () => {
     expect(await runUntilResolved(cluster, kv.getEntry('n'))).toHaveProperty('expiresAtMs');
   });
 
-  test('does not start another window if it is retried after its own has ended', async () => {
+  test('does not create the counter again if it is retried after the counter has expired', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [STORE_AND_HANG];
@@ -335,7 +343,7 @@ describe('an addition with a time to live', () => {
     expect(await runUntilResolved(cluster, kv.get('n'))).toBeUndefined();
   });
 
-  test('starts a whole window, also if it was delayed for longer than that', async () => {
+  test('gives the counter its full time to live, even if the call was delayed for longer than that', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 80 };

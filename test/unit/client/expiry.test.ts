@@ -35,7 +35,7 @@ describe('a value that is put with ttlMs', () => {
     expect(await found(true)).toEqual([]);
   });
 
-  test('is the same bytes on every attempt', async () => {
+  test('is sent as the same bytes in every attempt', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [{ kind: 'hang', stores: false }];
@@ -45,7 +45,7 @@ describe('a value that is put with ttlMs', () => {
     for (const record of rest) expect(record).toEqual(first);
   });
 
-  test('that gets a new version keeps its ttlMs, counted from that version, or its expiresAtMs', async () => {
+  test('counts its ttlMs from the new version if it is stamped again, whereas an expiresAtMs stays', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const refuse = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' } as const;
@@ -86,6 +86,7 @@ describe('a value that is put with ttlMs', () => {
     ]);
   });
 
+  // 315,360,000,000 ms is the longest time to live, ten years. The time 2 ** 47 is far beyond that.
   test.each([
     [{ ttlMs: 0 }, /^ttlMs: must be a whole number from 1 to 315360000000, got 0/],
     [{ ttlMs: 1.5 }, /^ttlMs: must be a whole number/],
@@ -93,7 +94,7 @@ describe('a value that is put with ttlMs', () => {
     [{ ttlMs: 1, expiresAtMs: 2 ** 47 }, /^ttlMs: cannot be combined with expiresAtMs/],
     [{ expiresAtMs: 1 }, /^expiresAtMs: is in the past, \d+ ms before the stamp/],
     [{ expiresAtMs: 2 ** 47 }, /^expiresAtMs: \d+ ms after the stamp of the write, the limit is/],
-  ])('%j is refused before anything is sent', async (options, problem) => {
+  ])('is refused before anything is sent if its options are %j', async (options, problem) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const error = (await runUntilSettled(cluster, kv.put('k', 'v', options))) as KvError;
@@ -101,8 +102,10 @@ describe('a value that is put with ttlMs', () => {
     expect(error.message).toMatch(problem);
     expect(cluster.sent).toEqual([]);
   });
+});
 
-  test('cannot be a delete', async () => {
+describe('a delete', () => {
+  test('is refused if it has a ttlMs', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const options: object = { ttlMs: 1 };
@@ -111,47 +114,48 @@ describe('a value that is put with ttlMs', () => {
   });
 });
 
-async function expiring() {
+/** Creates a cluster in which the key `n` has the value 5, and expires in a minute. */
+async function createExpiringKey() {
   const cluster = new FakeCluster();
   const kv = await cluster.connect();
   const { expiresAtMs } = await runUntilResolved(cluster, kv.put('n', '5', { ttlMs: 60_000 }));
-  const expiryNow = async () => (await runUntilResolved(cluster, kv.getEntry('n')))?.expiresAtMs;
-  return { cluster, kv, expiresAtMs, expiryNow };
+  const readExpiry = async () => (await runUntilResolved(cluster, kv.getEntry('n')))?.expiresAtMs;
+  return { cluster, kv, expiresAtMs, readExpiry };
 }
 
 describe('a value that expires and is changed in place', () => {
-  test('keeps its expiry when a counter is added to', async () => {
-    const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
+  test('keeps its expiry when a counter adds to it', async () => {
+    const { cluster, kv, expiresAtMs, readExpiry } = await createExpiringKey();
     expect(await runUntilResolved(cluster, kv.counter('n').add(2))).toBe(7);
-    expect(await expiryNow()).toBe(expiresAtMs);
+    expect(await readExpiry()).toBe(expiresAtMs);
     await cluster.time.advance(60_000);
     expect(await runUntilResolved(cluster, kv.counter('n').add())).toBe(1);
-    expect(await expiryNow()).toBeUndefined();
+    expect(await readExpiry()).toBeUndefined();
   });
 
   test('gets the ttlMs of atomic, even if the value stays the same', async () => {
-    const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
+    const { cluster, kv, expiresAtMs, readExpiry } = await createExpiringKey();
     await cluster.time.advance(1_000);
     const touch = kv.atomic('n', (value) => value, { ttlMs: 60_000 });
     expect(await runUntilResolved(cluster, touch)).toMatchObject({ value: '5', changed: true });
-    expect(await expiryNow()).toBeGreaterThanOrEqual((expiresAtMs ?? 0) + 1_000);
+    expect(await readExpiry()).toBeGreaterThanOrEqual((expiresAtMs ?? 0) + 1_000);
     const removed = kv.atomic('n', () => undefined, { ttlMs: 1_000 });
     expect(await runUntilResolved(cluster, removed)).toMatchObject({ changed: true });
     const absent = kv.atomic('n', (value) => value, { ttlMs: 1_000 });
     expect(await runUntilResolved(cluster, absent)).toMatchObject({ changed: false });
   });
 
-  test('no longer expires after an atomic without ttlMs, if that changed the value', async () => {
-    const { cluster, kv, expiresAtMs, expiryNow } = await expiring();
+  test('loses its expiry only if an atomic without ttlMs changes the value', async () => {
+    const { cluster, kv, expiresAtMs, readExpiry } = await createExpiringKey();
     await runUntilResolved(
       cluster,
       kv.atomic('n', (value) => value),
     );
-    expect(await expiryNow()).toBe(expiresAtMs);
+    expect(await readExpiry()).toBe(expiresAtMs);
     await runUntilResolved(
       cluster,
       kv.atomic('n', (value) => `${value}0`),
     );
-    expect(await expiryNow()).toBeUndefined();
+    expect(await readExpiry()).toBeUndefined();
   });
 });

@@ -1,3 +1,6 @@
+// Tests the SDK's plain operations on keys against fake nodes, in virtual time: single requests,
+// the validation of their arguments, bulk calls and scans.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { bytesCodec, jsonCodec, type Codec } from '../../../src/client/api/codecs/codec.js';
@@ -11,6 +14,8 @@ import { FakeCluster } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const SEED = 20_260_104;
+/** The most operations of a bulk call that the SDK has in flight. */
+const MAX_IN_FLIGHT = 512;
 
 async function gather<T>(items: AsyncIterable<T>): Promise<T[]> {
   const found: T[] = [];
@@ -19,11 +24,12 @@ async function gather<T>(items: AsyncIterable<T>): Promise<T[]> {
 }
 
 /** Collects the entries of a scan under virtual time. */
-function scanned<T>(cluster: FakeCluster, entries: AsyncIterable<T>): Promise<T[]> {
+function collectScan<T>(cluster: FakeCluster, entries: AsyncIterable<T>): Promise<T[]> {
   return runUntilResolved(cluster, gather(entries));
 }
 
-async function filled(cluster: FakeCluster, keys: readonly string[]): Promise<Kv<string>> {
+/** Connects, and stores `value of KEY` under each key. */
+async function connectWithKeys(cluster: FakeCluster, keys: readonly string[]): Promise<Kv<string>> {
   const kv = await cluster.connect();
   await runUntilResolved(cluster, kv.putMany(keys.map((key) => [key, `value of ${key}`] as const)));
   return kv;
@@ -64,7 +70,7 @@ describe('a Kv', () => {
       timeoutMs: none,
       signal: none,
     });
-    expect((await scanned(cluster, scan)).map(({ value }) => value)).toEqual(['v', 'w']);
+    expect((await collectScan(cluster, scan)).map(({ value }) => value)).toEqual(['v', 'w']);
     const lock = { ttlMs: none, as: none, waitMs: none, signal: none };
     expect((await runUntilResolved(cluster, kv.lock('l', lock))).held).toBe(true);
   });
@@ -76,7 +82,7 @@ describe('a Kv', () => {
     await runUntilResolved(cluster, users.put('ada', '1'));
     await runUntilResolved(cluster, kv.put('user0', 'not in it'));
     expect(await runUntilResolved(cluster, kv.get('user/ada'))).toBe('1');
-    const found = await scanned(cluster, users.scan());
+    const found = await collectScan(cluster, users.scan());
     expect(found.map(({ keyText }) => keyText)).toEqual(['ada']);
     expect(users.preferenceOf('ada')).toEqual(kv.preferenceOf('user/ada'));
     const deep = users.namespace('x/');
@@ -84,7 +90,7 @@ describe('a Kv', () => {
     expect(await runUntilResolved(cluster, kv.get('user/x/y'))).toBe('2');
   });
 
-  test('with another codec reads the same keys as other values', async () => {
+  test('with another codec reads the same keys, and decodes their values differently', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     await runUntilResolved(cluster, kv.withCodec(jsonCodec).put('k', { a: [1] }));
@@ -156,17 +162,29 @@ describe('a Kv', () => {
   });
 });
 
-describe('bad arguments are refused before anything is sent, with the field and the bound:', () => {
+describe('a request is refused before anything is sent, with an error that names the argument,', () => {
   const version = { wallMs: 1, logical: 0, writerHi: 0, writerLo: 0 };
   const cases: readonly (readonly [string, (kv: Kv<string>) => unknown, RegExp])[] = [
     ['an empty key', (kv) => kv.get(''), /^key: must not be empty/],
     ['an empty key in a namespace', (kv) => kv.namespace('a').get(''), /^key: must not be empty/],
-    ['a long key', (kv) => kv.get('x'.repeat(4_097)), /^key: 4097 bytes, the limit is 4096/],
-    ['a long key in a namespace', (kv) => kv.namespace('abc').get('x'.repeat(4_094)), /4097 bytes/],
-    ['a key that is no key', (kv) => kv.get(7 as unknown as Key), /^key: must be a string or a/],
-    ['half a surrogate pair', (kv) => kv.get('\ud800'), /^key: contains an unpaired surrogate/],
     [
-      'a large value',
+      'a key that is too long',
+      (kv) => kv.get('x'.repeat(4_097)),
+      /^key: 4097 bytes, the limit is 4096/,
+    ],
+    [
+      'a key that is too long with its namespace',
+      (kv) => kv.namespace('abc').get('x'.repeat(4_094)),
+      /4097 bytes/,
+    ],
+    ['a number as its key', (kv) => kv.get(7 as unknown as Key), /^key: must be a string or a/],
+    [
+      'a key with half a surrogate pair',
+      (kv) => kv.get('\ud800'),
+      /^key: contains an unpaired surrogate/,
+    ],
+    [
+      'a value that is too large',
       (kv) => kv.put('k', 'x'.repeat(1_048_577)),
       /^value: 1048577 bytes, the limit is 1048576/,
     ],
@@ -185,42 +203,62 @@ describe('bad arguments are refused before anything is sent, with the field and 
       (kv) => kv.put('k', 'v', { consistency: 'LOCAL_QUORUM' }),
       /^zone: LOCAL_QUORUM counts the replicas of one zone/,
     ],
-    ['no time', (kv) => kv.get('k', { timeoutMs: 0 }), /^timeoutMs: must be from 1 to \d+/],
-    ['too much time', (kv) => kv.get('k', { timeoutMs: 1e9 }), /^timeoutMs: must be from 1/],
-    ['a time that is none', (kv) => kv.get('k', { timeoutMs: NaN }), /^timeoutMs: .*got NaN/],
+    ['a timeout of 0', (kv) => kv.get('k', { timeoutMs: 0 }), /^timeoutMs: must be from 1 to \d+/],
     [
-      'a version that is none',
+      'a timeout that is too long',
+      (kv) => kv.get('k', { timeoutMs: 1e9 }),
+      /^timeoutMs: must be from 1/,
+    ],
+    ['a timeout of NaN', (kv) => kv.get('k', { timeoutMs: NaN }), /^timeoutMs: .*got NaN/],
+    [
+      'an invalid minVersion',
       (kv) => kv.get('k', { minVersion: { ...version, logical: 70_000 } }),
       /^minVersion\.logical: must be a whole number from 0 to 65535, got 70000/,
     ],
     [
-      'a stamp that is none',
+      'a number as its version',
       (kv) => kv.put('k', 'v', { version: 7 as never }),
       /^version: must be/,
     ],
-    ['a signal that is none', (kv) => kv.get('k', { signal: {} as AbortSignal }), /^signal: /],
     [
-      'options that are none',
+      'a signal that is not an AbortSignal',
+      (kv) => kv.get('k', { signal: {} as AbortSignal }),
+      /^signal: /,
+    ],
+    [
+      'a string as its options',
       (kv) => kv.get('k', 'QUORUM' as never),
       /^options: must be an object/,
     ],
-    ['an item of many', (kv) => kv.getMany(['a', '']), /^keys\[1\]\.key: must not be empty/],
     [
-      'an entry of many',
+      'an empty key among several',
+      (kv) => kv.getMany(['a', '']),
+      /^keys\[1\]\.key: must not be empty/,
+    ],
+    [
+      'an entry whose value is too large',
       (kv) => kv.putMany([['a', 'x'.repeat(2_000_000)]]),
       /^entries\[0\]\.value: 2000000 bytes/,
     ],
-    ['what cannot be iterated', (kv) => kv.getMany(7 as never), /^keys: must be iterable/],
-    ['an update that is none', (kv) => kv.atomic('k', 'v' as never), /^update: must be a function/],
-    ['a limit of nothing', (kv) => gather(kv.scan({ limit: 0 })), /^limit: .*from 1/],
-    ['a large page', (kv) => gather(kv.scan({ pageSize: 20_000 })), /^pageSize: .*to 10000/],
+    ['keys that are not iterable', (kv) => kv.getMany(7 as never), /^keys: must be iterable/],
     [
-      'a prefix and a bound',
+      'an update that is not a function',
+      (kv) => kv.atomic('k', 'v' as never),
+      /^update: must be a function/,
+    ],
+    ['a limit of 0', (kv) => gather(kv.scan({ limit: 0 })), /^limit: .*from 1/],
+    [
+      'a page size that is too large',
+      (kv) => gather(kv.scan({ pageSize: 20_000 })),
+      /^pageSize: .*to 10000/,
+    ],
+    [
+      'both a prefix and a bound',
       (kv) => gather(kv.scan({ prefix: 'a', lt: 'b' })),
       /^prefix: cannot be combined/,
     ],
   ];
-  test.each(cases)('%s', async (_name, call, message) => {
+  test.each(cases)('if it has %s', async (_name, call, message) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const error = (await runUntilSettled(cluster, call(kv) as Promise<unknown>)) as KvError;
@@ -234,17 +272,17 @@ describe('the operations of a bulk call', () => {
   test('return results in the order given', async () => {
     const cluster = new FakeCluster();
     const keys = Array.from({ length: 3_000 }, (_, i) => `key ${i}`);
-    const kv = await filled(cluster, keys);
+    const kv = await connectWithKeys(cluster, keys);
     const shuffled = [...keys.slice(1_500), 'absent', ...keys.slice(0, 1_500)];
     expect(await runUntilResolved(cluster, kv.getMany(shuffled))).toEqual(
       shuffled.map((key) => (key === 'absent' ? undefined : `value of ${key}`)),
     );
-    expect(cluster.maxInFlight).toBe(512);
+    expect(cluster.maxInFlight).toBe(MAX_IN_FLIGHT);
   });
 
   test('in a batch each have their own result, and invalid items do not stop valid ones', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a']);
+    const kv = await connectWithKeys(cluster, ['a']);
     const results = await runUntilResolved(
       cluster,
       kv.batch([
@@ -267,7 +305,7 @@ describe('the operations of a bulk call', () => {
     expect(cluster.records.size).toBe(3);
   });
 
-  test('give each entry its own version: of two writes to one key the later one wins', async () => {
+  test('each get their own version, so the later of two writes to one key wins', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     await runUntilResolved(
@@ -290,10 +328,10 @@ describe('the operations of a bulk call', () => {
     const error = await runUntilSettled(cluster, kv.putMany(entries));
     expect(error).toMatchObject({ code: 'NOT_SUPPORTED', outcome: 'unknown' });
     expect((error as KvError).message).toMatch(/^entries\[\d+\]: as told/);
-    expect(cluster.sent).toHaveLength(512);
+    expect(cluster.sent).toHaveLength(MAX_IN_FLIGHT);
   });
 
-  test('name in their error the version of the failed put, with which it can be sent again', async () => {
+  test('report the version of a failed put in their error, so that the put can be sent again', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'unknown' }];
@@ -304,7 +342,7 @@ describe('the operations of a bulk call', () => {
     expect(await runUntilResolved(cluster, again)).toEqual({ version });
   });
 
-  test('are cancelled together', async () => {
+  test('are all canceled by one signal, and only those in flight have an unknown outcome', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behavior = { kind: 'hang', stores: false };
@@ -317,11 +355,11 @@ describe('the operations of a bulk call', () => {
     controller.abort('enough');
     const results = await runUntilResolved(cluster, batch);
     const outcomes = results.map((result) => (result.ok ? 'ok' : result.error.outcome));
-    expect(outcomes.slice(0, 512).every((outcome) => outcome === 'unknown')).toBe(true);
-    expect(outcomes.slice(512).every((outcome) => outcome === 'none')).toBe(true);
+    expect(outcomes.slice(0, MAX_IN_FLIGHT).every((outcome) => outcome === 'unknown')).toBe(true);
+    expect(outcomes.slice(MAX_IN_FLIGHT).every((outcome) => outcome === 'none')).toBe(true);
   });
 
-  test('accept empty lists', async () => {
+  test('may be an empty list', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     expect(await runUntilResolved(cluster, kv.getMany([]))).toEqual([]);
@@ -349,9 +387,9 @@ describe('a scan', () => {
         fc.integer({ min: 1, max: 10 }),
         async (keys, options, pageLimit) => {
           const cluster = new FakeCluster(1, 1);
-          const kv = await filled(cluster, keys);
+          const kv = await connectWithKeys(cluster, keys);
           cluster.pageLimit = pageLimit;
-          const found = await scanned(cluster, kv.scan(options));
+          const found = await collectScan(cluster, kv.scan(options));
           const expected = keys
             .filter((each) => options.gte === undefined || compare(each, options.gte) >= 0)
             .filter((each) => options.lt === undefined || compare(each, options.lt) < 0)
@@ -365,32 +403,34 @@ describe('a scan', () => {
     );
   });
 
-  test('of a prefix ends where its keys end', async () => {
+  test('of a prefix returns only the keys with that prefix', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'ab', 'ab1', 'ac', 'b']);
-    const found = await scanned(cluster, kv.scan({ prefix: 'ab' }));
+    const kv = await connectWithKeys(cluster, ['a', 'ab', 'ab1', 'ac', 'b']);
+    const found = await collectScan(cluster, kv.scan({ prefix: 'ab' }));
     expect(found.map(({ keyText }) => keyText)).toEqual(['ab', 'ab1']);
   });
 
   test('up to the empty key is empty', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'b']);
-    expect(await scanned(cluster, kv.scan({ lt: '' }))).toEqual([]);
-    expect(await scanned(cluster, kv.namespace('a').scan({ lt: '' }))).toEqual([]);
+    const kv = await connectWithKeys(cluster, ['a', 'b']);
+    expect(await collectScan(cluster, kv.scan({ lt: '' }))).toEqual([]);
+    expect(await collectScan(cluster, kv.namespace('a').scan({ lt: '' }))).toEqual([]);
   });
 
   test('of a namespace leaves out the key that is its prefix, as get and delete do', async () => {
     const cluster = new FakeCluster();
-    const users = (await filled(cluster, ['user/', 'user/ada', 'user0'])).namespace('user/');
+    const users = (await connectWithKeys(cluster, ['user/', 'user/ada', 'user0'])).namespace(
+      'user/',
+    );
     for (const options of [{}, { reverse: true }, { prefix: '' }, { gte: '' }]) {
-      const found = await scanned(cluster, users.scan(options));
+      const found = await collectScan(cluster, users.scan(options));
       expect(found.map(({ keyText }) => keyText)).toEqual(['ada']);
     }
   });
 
-  test('fetches the next page before this one has been read', async () => {
+  test('fetches the next page before the current page has been read', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'b', 'c', 'd']);
+    const kv = await connectWithKeys(cluster, ['a', 'b', 'c', 'd']);
     const iterator = kv.scan({ pageSize: 2 })[Symbol.asyncIterator]();
     await runUntilResolved(cluster, iterator.next());
     expect(cluster.scans).toHaveLength(2);
@@ -399,16 +439,16 @@ describe('a scan', () => {
 
   test('fetches no page beyond its limit', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'b', 'c', 'd', 'e']);
-    expect(await scanned(cluster, kv.scan({ limit: 2 }))).toHaveLength(2);
-    expect(await scanned(cluster, kv.scan({ limit: 3, pageSize: 2 }))).toHaveLength(3);
+    const kv = await connectWithKeys(cluster, ['a', 'b', 'c', 'd', 'e']);
+    expect(await collectScan(cluster, kv.scan({ limit: 2 }))).toHaveLength(2);
+    expect(await collectScan(cluster, kv.scan({ limit: 3, pageSize: 2 }))).toHaveLength(3);
     expect(cluster.scans.map(({ request }) => request.limit)).toEqual([2, 2, 1]);
   });
 
   test('with keysOnly fetches no values', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'b']);
-    const found = await scanned(cluster, kv.scan({ keysOnly: true }));
+    const kv = await connectWithKeys(cluster, ['a', 'b']);
+    const found = await collectScan(cluster, kv.scan({ keysOnly: true }));
     expect(found.map(({ keyText, value }) => [keyText, value])).toEqual([
       ['a', undefined],
       ['b', undefined],
@@ -418,16 +458,16 @@ describe('a scan', () => {
 
   test('continues on another node when one fails', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'b', 'c']);
+    const kv = await connectWithKeys(cluster, ['a', 'b', 'c']);
     cluster.node('n1').behavior = { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'none' };
     cluster.node('n2').behavior = { kind: 'hang', stores: false };
-    const found = await scanned(cluster, kv.scan({ pageSize: 1 }));
+    const found = await collectScan(cluster, kv.scan({ pageSize: 1 }));
     expect(found.map(({ keyText }) => keyText)).toEqual(['a', 'b', 'c']);
   });
 
-  test('that no node can answer rejects with the reason of each node', async () => {
+  test('that no node can serve rejects with the reason of each node', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a']);
+    const kv = await connectWithKeys(cluster, ['a']);
     for (const node of cluster.nodes) {
       node.behavior = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
     }
@@ -438,7 +478,7 @@ describe('a scan', () => {
 
   test('rejects with CANCELLED when its signal fires', async () => {
     const cluster = new FakeCluster();
-    const kv = await filled(cluster, ['a', 'b', 'c']);
+    const kv = await connectWithKeys(cluster, ['a', 'b', 'c']);
     const controller = new AbortController();
     const iterator = kv.scan({ pageSize: 1, signal: controller.signal })[Symbol.asyncIterator]();
     await runUntilResolved(cluster, iterator.next());

@@ -1,3 +1,7 @@
+// Tests the SDK's side of LINEARIZABLE requests against fake nodes, in virtual time. A write is
+// *forgotten* if its key's deduplication table can no longer tell whether it took effect. The nodes
+// then refuse the write with REFUSED, as they do if its version is too low.
+
 import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
@@ -8,9 +12,11 @@ import { runUntilSettled, runUntilResolved } from './run-until.js';
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
 const HANG: Behavior = { kind: 'hang', stores: false };
+/** More writes than a deduplication table lists (`MAX_DEDUP_ENTRIES`). */
+const WRITES_TO_EVICT = 140;
 
 describe('a LINEARIZABLE write', () => {
-  test('returns the version at which it took effect, which is above the one it was sent with', async () => {
+  test('returns the version at which it took effect, which is above the version that it was sent with', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const put = await runUntilResolved(
@@ -30,7 +36,7 @@ describe('a LINEARIZABLE write', () => {
     expect(await runUntilResolved(cluster, kv.get('k', LINEARIZABLE))).toBeUndefined();
   });
 
-  test('whose version is too low for the key gets a higher one', async () => {
+  test('is sent again with a higher version if the key has a newer version', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const version = {
@@ -46,7 +52,7 @@ describe('a LINEARIZABLE write', () => {
     expect(cluster.sent).toHaveLength(2);
   });
 
-  test('that its key has forgotten goes to the same coordinator again', async () => {
+  test('is sent to the same coordinator again if it is refused as forgotten', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
@@ -55,7 +61,7 @@ describe('a LINEARIZABLE write', () => {
     expect([cluster.sent.length, second?.node]).toEqual([2, first?.node]);
   });
 
-  test('whose version is too low keeps it if an earlier attempt may have taken effect', async () => {
+  test('gets no new version after a refusal if an earlier attempt may have taken effect', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     cluster.script = [
@@ -88,7 +94,7 @@ describe('a LINEARIZABLE write', () => {
     expect(await runUntilResolved(cluster, kv.get('k'))).toBeUndefined();
   });
 
-  test('that took effect without an answer is reported as applied, until a plain write replaces it', async () => {
+  test('that took effect without a response is reported as applied, and so is a plain write until it is replaced', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.behavior = STORE_AND_HANG;
@@ -107,7 +113,7 @@ describe('a LINEARIZABLE write', () => {
 });
 
 describe('a write that is sent again with its version', () => {
-  test('is never reported as `none` because its key has forgotten it', async () => {
+  test('has the outcome `unknown`, and not `none`, if it is forgotten', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const other = await cluster.connect();
@@ -115,19 +121,19 @@ describe('a write that is sent again with its version', () => {
       (options = {}) => kv.put('k', 'v', { ...LINEARIZABLE, ...options }),
       (options = {}) => kv.cas('k', { expect: 'absent', ...options }, 'v'),
     ];
-    const forgets: readonly (() => Promise<unknown>)[] = [
+    const waysToForget: readonly (() => Promise<unknown>)[] = [
       () => other.put('k', 'plain'),
       async () => {
-        for (let i = 0; i < 140; i++) await other.put('k', `${i}`, LINEARIZABLE);
-        // Until its writer makes another request, the key would keep it.
+        for (let i = 0; i < WRITES_TO_EVICT; i++) await other.put('k', `${i}`, LINEARIZABLE);
+        // The key remembers each writer's last request, so the same writer must make another.
         await kv.put('k', 'later', LINEARIZABLE);
       },
     ];
     for (const write of writes) {
-      for (const forget of forgets) {
+      for (const forget of waysToForget) {
         await runUntilResolved(cluster, kv.delete('k', LINEARIZABLE));
         for (const node of cluster.nodes) node.behavior = STORE_AND_HANG;
-        const stamp = stampOf(await runUntilSettled(cluster, write()));
+        const stamp = versionForRetry(await runUntilSettled(cluster, write()));
         for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
         expect(await runUntilResolved(cluster, kv.get('k'))).toBe('v');
         await runUntilResolved(cluster, forget());
@@ -137,7 +143,7 @@ describe('a write that is sent again with its version', () => {
     }
   });
 
-  test('at LINEARIZABLE finds that it took effect at another level', async () => {
+  test('at LINEARIZABLE succeeds with that version if it took effect as a plain write', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const { version } = await runUntilResolved(cluster, kv.put('k', 'v'));
@@ -170,7 +176,8 @@ describe('a compare-and-set', () => {
     expect(first).toMatchObject({ swapped: true });
     const lost = await cas({ expect: 'absent' }, 'b');
     expect(lost).toMatchObject({ swapped: false, found: { value: 'a', keyText: 'k' } });
-    if (first.swapped === lost.swapped || !first.swapped) throw new Error('one of them is lost');
+    if (first.swapped === lost.swapped || !first.swapped)
+      throw new Error('only the first may swap');
     expect(lost).toMatchObject({ found: { version: first.version } });
     expect(await cas({ expect: { value: 'x' } }, 'b')).toMatchObject({ swapped: false });
     expect(await cas({ expect: { value: 'a' } }, 'b')).toMatchObject({ swapped: true });
@@ -198,7 +205,7 @@ describe('a compare-and-set', () => {
     [{ expect: { value: 'a', version: {} } }, 'expect'],
     [{ expect: 'absent', consistency: 'ALL' }, 'consistency'],
     [{ expect: '3' }, 'expect'],
-  ])('is refused with %j', async (options, field) => {
+  ])('with the options %j is refused, with an error that names %s', async (options, field) => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const cas = kv.cas('k', options as Parameters<typeof kv.cas>[1], 'v');
@@ -257,7 +264,7 @@ describe('calls of atomic', () => {
 });
 
 /** The version with which a write of unknown outcome can be sent again. */
-function stampOf(error: unknown): { readonly version: Version } {
+function versionForRetry(error: unknown): { readonly version: Version } {
   const { outcome, version } = error as KvError;
   if (outcome !== 'unknown' || version === undefined) throw new Error('its outcome is known');
   return { version };

@@ -1,3 +1,5 @@
+// Tests the SDK's locks and elections against fake nodes, in virtual time.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
@@ -6,10 +8,11 @@ import type { Kv } from '../../../src/client/api/types/kv.js';
 import { FakeCluster, SERVE, type Behavior } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
 
-const LEAVE_MS = 20;
+/** Allows for the few round trips that a call takes in addition to any waiting. */
+const SLACK_MS = 20;
 const HANG: Behavior = { kind: 'hang', stores: false };
 
-function allNodes(cluster: FakeCluster, behavior: Behavior): void {
+function setAllNodes(cluster: FakeCluster, behavior: Behavior): void {
   for (const node of cluster.nodes) node.behavior = behavior;
 }
 
@@ -21,30 +24,30 @@ async function timed<T>(cluster: FakeCluster, promise: Promise<T>) {
 }
 
 describe('a lock', () => {
-  test("is tried for the Kv's timeout, so a slow cluster does not fail tryLock", async () => {
+  test("is tried for as long as the Kv's timeout, so that tryLock works on a slow cluster", async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect({ timeoutMs: 3_000 });
-    allNodes(cluster, { kind: 'serve', delayMs: 800 });
+    setAllNodes(cluster, { kind: 'serve', delayMs: 800 });
     expect(await runUntilResolved(cluster, kv.tryLock('jobs'))).toHaveProperty('held', true);
     expect(await runUntilResolved(cluster, kv.tryLock('jobs'))).toBeUndefined();
 
-    // A shorter timeout still leaves the cluster half a second.
-    allNodes(cluster, { kind: 'serve', delayMs: 200 });
+    // Even with a shorter timeout, tryLock waits half a second for the cluster.
+    setAllNodes(cluster, { kind: 'serve', delayMs: 200 });
     const hasty = kv.with({ timeoutMs: 100 });
     expect(await runUntilResolved(cluster, hasty.tryLock('free'))).toHaveProperty('held', true);
 
-    allNodes(cluster, HANG);
+    setAllNodes(cluster, HANG);
     const { ended, tookMs } = await timed(cluster, kv.with({ timeoutMs: 2_000 }).tryLock('other'));
     expect(ended).toMatchObject({ code: 'TIMED_OUT' });
     expect(tookMs).toBeLessThan(2_100);
   });
 
-  test('stays taken for its ttlMs after its holder died, however often others ask', async () => {
+  test('stays taken for its ttlMs after its holder has died, and is then free at once, as a leadership is', async () => {
     const cluster = new FakeCluster();
     const [dead, other] = [await cluster.connect(), await cluster.connect()];
     await runUntilResolved(cluster, dead.lock('jobs', { ttlMs: 3_000 }));
-    const ofDead = dead.election('chief', { ttlMs: 3_000 });
-    await runUntilResolved(cluster, ofDead.campaign('dead'));
+    const electionOfDead = dead.election('chief', { ttlMs: 3_000 });
+    await runUntilResolved(cluster, electionOfDead.campaign('dead'));
     cluster.kill(dead);
     await cluster.time.advance(2_900);
     const early = await runUntilSettled(cluster, other.lock('jobs', { waitMs: 0 }));
@@ -61,7 +64,7 @@ describe('a lock', () => {
     ]) {
       const { ended, tookMs } = await timed<Lock | Leadership>(cluster, taking);
       expect(ended).toHaveProperty('held', true);
-      expect(tookMs).toBeLessThan(LEAVE_MS);
+      expect(tookMs).toBeLessThan(SLACK_MS);
     }
   });
 
@@ -77,24 +80,24 @@ describe('a lock', () => {
     expect(tookMs).toBeGreaterThanOrEqual(1_000);
   });
 
-  test('is waited for until waitMs has passed, even if no majority answers', async () => {
+  test('is waited for until waitMs has passed, even if no majority responds', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const noMajority = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' } as const;
     for (const behavior of [HANG, noMajority]) {
-      allNodes(cluster, behavior);
+      setAllNodes(cluster, behavior);
       for (const ttlMs of [1_000, 10_000, 3_600_000]) {
         const { ended, tookMs } = await timed(cluster, kv.lock('jobs', { ttlMs, waitMs: 700 }));
         expect(ended).toBeInstanceOf(KvError);
         expect(tookMs).toBeGreaterThanOrEqual(690);
-        expect(tookMs).toBeLessThan(700 + LEAVE_MS);
+        expect(tookMs).toBeLessThan(700 + SLACK_MS);
       }
     }
-    allNodes(cluster, SERVE);
+    setAllNodes(cluster, SERVE);
     await runUntilResolved(cluster, kv.lock('held'));
     for (const waitMs of [0, 1, 250, 1_000]) {
       const { tookMs } = await timed(cluster, kv.lock('held', { waitMs }));
-      expect(tookMs).toBeLessThan(waitMs + LEAVE_MS);
+      expect(tookMs).toBeLessThan(waitMs + SLACK_MS);
     }
   });
 
@@ -108,34 +111,34 @@ describe('a lock', () => {
       { kind: 'refuse', code: 'UNAVAILABLE', outcome: 'unknown', stores: true },
       { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' },
     );
-    const leaving = fc.constantFrom('releases', 'dies');
+    const anyEnding = fc.constantFrom('releases', 'dies');
     await fc.assert(
       fc.asyncProperty(
         fc.array(trouble, { maxLength: 60 }),
-        fc.array(leaving, { minLength: 4, maxLength: 4 }),
-        async (script, ways) => {
+        fc.array(anyEnding, { minLength: 4, maxLength: 4 }),
+        async (script, endings) => {
           const cluster = new FakeCluster();
           const tokens: string[] = [];
           let holders = 0;
-          let most = 0;
-          const hold = async (kv: Kv<string>, way: string): Promise<void> => {
+          let maxHolders = 0;
+          const hold = async (kv: Kv<string>, ending: string): Promise<void> => {
             const lock = await kv.lock('jobs', { ttlMs: 1_000 });
             tokens.push(lock.token);
-            most = Math.max(most, ++holders);
+            maxHolders = Math.max(maxHolders, ++holders);
             // Works until it is done or the lock is lost.
             await new Promise<void>((resolve) => {
               cluster.time.timers.after(1_700, resolve);
               lock.signal.addEventListener('abort', () => resolve());
             });
             holders--;
-            if (way === 'releases') await lock.release().catch(() => undefined);
+            if (ending === 'releases') await lock.release().catch(() => undefined);
             else cluster.kill(kv);
           };
-          const kvs = await Promise.all(ways.map(() => cluster.connect()));
+          const kvs = await Promise.all(endings.map(() => cluster.connect()));
           cluster.script = [...script];
-          const all = Promise.all(ways.map((way, at) => hold(kvs[at] as Kv<string>, way)));
+          const all = Promise.all(endings.map((ending, at) => hold(kvs[at] as Kv<string>, ending)));
           await runUntilResolved(cluster, all, 120_000);
-          expect(most).toBe(1);
+          expect(maxHolders).toBe(1);
           expect(tokens).toHaveLength(4);
           expect([...tokens].sort()).toEqual(tokens);
           expect(new Set(tokens).size).toBe(4);
@@ -157,12 +160,12 @@ describe('a lock', () => {
       heldByTwo.push(lock.held, !lock.signal.aborted);
       return taken;
     });
-    // Cut off only the holder.
-    allNodes(cluster, HANG);
+    // The holder can no longer renew the lock.
+    setAllNodes(cluster, HANG);
     await cluster.time.until(() => lock.signal.aborted, 1_000);
     expect(lock.held).toBe(false);
     expect(lock.signal.reason).toMatchObject({ code: 'TIMED_OUT' });
-    allNodes(cluster, SERVE);
+    setAllNodes(cluster, SERVE);
     const taken = await runUntilResolved(cluster, waiting);
     expect(heldByTwo).toEqual([false, false]);
     expect(taken.token > lock.token).toBe(true);
@@ -183,19 +186,19 @@ describe('a lock', () => {
     });
     const startMs = cluster.time.clock.monotonicMs();
     await runUntilResolved(cluster, kv.lock('jobs'));
-    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(20);
+    expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(SLACK_MS);
   });
 
   test('reports on release that it was lost, if its time had run out', async () => {
     const cluster = new FakeCluster();
     const { clock } = cluster.time;
     let stoppedMs = 0;
-    const ofProcess = {
+    const processClock = {
       skewMs: 0,
       wallMs: () => clock.wallMs(),
       monotonicMs: () => clock.monotonicMs() + stoppedMs,
     };
-    const kv = await cluster.connect({}, ofProcess);
+    const kv = await cluster.connect({}, processClock);
     const lock = await runUntilResolved(cluster, kv.lock('jobs', { ttlMs: 1_000 }));
     // As if the process had been paused: no timer has fired yet.
     stoppedMs = 1_000;
@@ -240,12 +243,12 @@ describe('a lock', () => {
   test('that was taken after its caller stopped waiting is released', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
-    allNodes(cluster, { kind: 'hang', stores: true });
+    setAllNodes(cluster, { kind: 'hang', stores: true });
     const controller = new AbortController();
     cluster.time.timers.after(50, () => controller.abort('enough'));
     const left = kv.lock('jobs', { ttlMs: 60_000, signal: controller.signal });
     expect(await runUntilSettled(cluster, left)).toMatchObject({ code: 'CANCELLED' });
-    allNodes(cluster, SERVE);
+    setAllNodes(cluster, SERVE);
     // A node loses a call only together with its connection.
     for (const isUp of [false, true]) for (const node of cluster.nodes) node.setUp(isUp);
     const startMs = cluster.time.clock.monotonicMs();
@@ -258,14 +261,14 @@ describe('a lock', () => {
     ['jobs', { ttlMs: 99 }],
     ['jobs', { waitMs: -1 }],
     ['jobs', { signal: 'stop' as never }],
-  ] as const)('is refused with %j %j', async (name, options) => {
+  ] as const)('is refused with the name %j and the options %j', async (name, options) => {
     const kv = await new FakeCluster().connect();
     const error = await kv.lock(name, options).catch((thrown: unknown) => thrown);
     expect(error).toBeInstanceOf(KvError);
     expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' });
   });
 
-  test('refuses a key that holds another value', async () => {
+  test('is refused if its key holds a value that is not a lock', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     await runUntilResolved(cluster, kv.put('lock/jobs', 'mine'));
@@ -275,28 +278,31 @@ describe('a lock', () => {
 });
 
 describe('an election', () => {
-  test('goes to another candidate when its leader resigns, or to the same one if there is no other', async () => {
+  test('goes to another candidate when its leader resigns, or soon back to the same candidate if there is no other', async () => {
     const cluster = new FakeCluster();
     const [a, b] = [await cluster.connect(), await cluster.connect()];
-    const ofA = a.election('chief');
+    const electionOfA = a.election('chief');
     for (let term = 0; term < 20; term++) {
-      const led = await runUntilResolved(cluster, ofA.campaign('a'));
+      const led = await runUntilResolved(cluster, electionOfA.campaign('a'));
       const next = b.election('chief').campaign('b');
       await cluster.time.advance(100);
       await runUntilResolved(cluster, led.resign());
-      const again = ofA.campaign('a');
+      const again = electionOfA.campaign('a');
       const ledByB = await runUntilResolved(cluster, next);
       await runUntilResolved(cluster, ledByB.resign());
       await runUntilResolved(cluster, (await runUntilResolved(cluster, again)).resign());
     }
-    const { tookMs } = await timed(cluster, ofA.campaign('a'));
-    expect(tookMs).toBeLessThan(200 + LEAVE_MS);
+    const { tookMs } = await timed(cluster, electionOfA.campaign('a'));
+    expect(tookMs).toBeLessThan(200 + SLACK_MS);
   });
 
-  test.each([null, 'stop', { signal: 'stop' }])('is not observed with %j', async (options) => {
-    const kv = await new FakeCluster().connect();
-    expect(() => kv.election('chief').observe(options as never)).toThrow(KvError);
-  });
+  test.each([null, 'stop', { signal: 'stop' }])(
+    'refuses to be observed with the options %j',
+    async (options) => {
+      const kv = await new FakeCluster().connect();
+      expect(() => kv.election('chief').observe(options as never)).toThrow(KvError);
+    },
+  );
 
   test('hands over when its leader resigns or dies, and every observer sees each leader once', async () => {
     const cluster = new FakeCluster();
@@ -310,8 +316,8 @@ describe('an election', () => {
       }
     })();
     await cluster.time.advance(500);
-    const ofA = a.election('chief', { ttlMs: 1_000 });
-    const first = await runUntilResolved(cluster, ofA.campaign('a'));
+    const electionOfA = a.election('chief', { ttlMs: 1_000 });
+    const first = await runUntilResolved(cluster, electionOfA.campaign('a'));
     await cluster.time.advance(2_000);
     const campaignOfB = b.election('chief', { ttlMs: 1_000 }).campaign('b');
     await cluster.time.advance(2_000);
@@ -319,7 +325,7 @@ describe('an election', () => {
     const second = await runUntilResolved(cluster, campaignOfB);
     await cluster.time.advance(1_000);
     cluster.kill(b);
-    const third = await runUntilResolved(cluster, ofA.campaign('a'));
+    const third = await runUntilResolved(cluster, electionOfA.campaign('a'));
     await cluster.time.advance(500);
     stop.abort();
     await runUntilResolved(cluster, observing);
