@@ -26,28 +26,33 @@ const LATE_MOVE_ADVICE =
   'To move it with its object, remove the object from its old key before you read the new key.';
 
 /**
- * Checks one put. `own` is the mapping with which `value` was encoded, and `final` is that of the
- * whole update. They differ if the callback read the key again before it ended.
+ * Checks one put. The mapping with which the put was encoded differs from the mapping of the whole
+ * update if the callback read the key again before it ended.
  */
 export function reportHiddenFields(
   value: NewValue,
-  own: PartMapping,
-  final: PartMapping,
+  putMapping: PartMapping,
+  updateMapping: PartMapping,
   strict: boolean,
 ): void {
-  reportLost(findReplaced(value, own), final, strict);
+  reportLost(findReplaced(value, putMapping), updateMapping, strict);
   // These objects were encoded as copies, but the callback may have removed their originals later.
-  const copied = [...(own === final ? [] : value.identities.keys())].flatMap((node) => {
-    const original = own.originals.get(node) as OriginalPart;
-    return own.inheritsFrom.get(node) === original || value.deleted.has(original.root)
+  const nodes = putMapping === updateMapping ? [] : value.identities.keys();
+  const copied = [...nodes].flatMap((node) => {
+    const original = putMapping.originals.get(node) as OriginalPart;
+    return putMapping.inheritsFrom.get(node) === original || value.deleted.has(original.root)
       ? []
       : [original];
   });
-  reportLost(copied, final, strict, LATE_MOVE_ADVICE);
-  reportUnclearMove(value, own, strict);
+  reportLost(copied, updateMapping, strict, LATE_MOVE_ADVICE);
+  reportUnclearMove(value, putMapping, strict);
 }
 
-/** Returns the originals that a new object has replaced without inheriting their hidden fields. */
+/**
+ * Returns the originals that a new object has replaced without inheriting their hidden fields. For
+ * example, `{ owner: { id: 2 } }` replaces the owner in `{"owner":{"id":1,"role":"admin"}}`, and a
+ * hidden `role` is lost.
+ */
 export function findReplaced({ next, base }: NewValue, mapping: PartMapping): OriginalPart[] {
   // Returns the original whose hidden fields `node` accounts for, or undefined if it is new.
   const originalOf = (node: JsonNode): OriginalPart | undefined => {
@@ -69,13 +74,17 @@ export function findReplaced({ next, base }: NewValue, mapping: PartMapping): Or
   return replaced.filter((original) => !mapping.isKept(original));
 }
 
-/** Returns those of an array's `removed` items that one of the `added` items seems to replace. */
+/**
+ * Returns the `removed` items of an array that an `added` item seems to replace. Merely removing an
+ * item drops its hidden fields on purpose, and needs no warning.
+ */
 function findReplacedItems(
   added: JsonNode[],
   removed: OriginalPart[],
   mapping: PartMapping,
 ): OriginalPart[] {
-  // An added item that differs in both id and position replaces nothing, as when a log is rotated.
+  // An added item that differs in both id and position replaces nothing. For example, a log with
+  // the ids [1, 2] becomes [2, 3]. An item without an id may replace, or be replaced by, any item.
   const idsAndPositions = new Set(added.flatMap(({ id, step }) => [id, step]));
   const replaced = removed.filter(
     ({ read: { id, step } }) =>
@@ -87,14 +96,15 @@ function findReplacedItems(
     mapping.isKept(part) || (!part.hidden?.length && [...part.children].every(isIntact));
   const maybeCopied = removed.filter((one) => !mapping.isKept(one) && isIntact(one));
   const lost = replaced.filter((one) => !isIntact(one));
-  // Nothing counts as replaced if every added item looks like a copy of such an item.
+  // Nothing counts as replaced if every added item looks like a copy of an item in `maybeCopied`.
+  // That is ruled out if there are too many added items, or one has the id of a lost item.
   if (
     added.length > maybeCopied.length ||
     lost.some(({ read: { id } }) => id && idsAndPositions.has(id))
   )
     return lost;
-  const [own, all] = [indexFields(lost), indexFields([...lost, ...maybeCopied])];
-  return added.every((item) => findForeignField(item, own, all)) ? [] : lost;
+  const [lostFields, allFields] = [indexFields(lost), indexFields([...lost, ...maybeCopied])];
+  return added.every((item) => findForeignField(item, lostFields, allFields)) ? [] : lost;
 }
 
 /** Reports a hidden field of `originals` that is no longer stored anywhere. */
@@ -118,12 +128,14 @@ export function reportDropped(node: JsonNode, strict: boolean, advice = NO_SCHEM
 }
 
 /**
- * Reports a new object that may get the wrong hidden fields. For example:
+ * Reports a new object that may get the wrong hidden fields. There are two cases:
  *
- * `{ current: { n: 0 }, previous: current }`
- *
- * The new `current` may be an edit of the old object, or the old object may have moved. If the new
- * object looks like a copy of an untracked object, the update is refused even without `strict`.
+ * - The callback returns `{ current: { n: 0 }, previous: current }`. The new `current` may be an
+ *   edit of the old object, or the old object may have moved. Only `strict` refuses this.
+ * - The new object looks like a copy of an untracked object, and has taken another object's place.
+ *   For example, `[{"id":1,"name":"Ann","role":"admin"},{"id":2,"name":"Bo"}]` is stored, and the
+ *   callback removes Ann and renumbers the list to `[{ id: 1, name: 'Bo' }]`. Bo would inherit the
+ *   hidden `role`, so the update is refused even without `strict`.
  */
 function reportUnclearMove(
   { next, base, otherValues }: NewValue,
@@ -131,6 +143,7 @@ function reportUnclearMove(
   strict: boolean,
 ): void {
   const { identities, inheritsFrom, originals } = mapping;
+  // The objects that the callback has read and put in another place, with their descendants.
   const moved = new Set([...mapping.relocated].filter((node) => identities.has(node)));
   for (const node of moved) for (const child of node.children) moved.add(child);
   const movedOriginals = new Set(Array.from(moved, (node) => originals.get(node)));
@@ -138,6 +151,7 @@ function reportUnclearMove(
     !identities.has(one) && !isSameJson(one, originals.get(one)?.read);
   const report = (field: JsonNode | undefined, refuses = strict) =>
     field && reportAmbiguity(field, UNCLEAR_MOVE, refuses);
+  // Whether a hidden field that `node` would get was not stored in that very object.
   const isFromOtherObject = (node: JsonNode) => (field: JsonNode) =>
     !identities.has(node) || field.parent !== originals.get(node)?.stored;
   // Compares the children of one written object or array with the `old` children of its original.
@@ -164,22 +178,23 @@ function reportUnclearMove(
     const hasLostFingerprint =
       fingerprints.size > 0 && changed.some(({ read }) => !fingerprints.has(read.fingerprint));
     for (const node of added) {
-      const own = inheritsFrom.get(node);
-      if (!own?.hidesData) continue;
-      const foreignField = findForeignField(node, indexFields([own]), candidateFields);
+      const inherited = inheritsFrom.get(node);
+      if (!inherited?.hidesData) continue;
+      // A field that `node` shares with another old child, but not with the one it inherits from.
+      const foreignField = findForeignField(node, indexFields([inherited]), candidateFields);
       const hasOriginalMoved =
-        movedOriginals.has(own) && !moved.has(node) && !isVersionOf(node, own);
+        movedOriginals.has(inherited) && !moved.has(node) && !isVersionOf(node, inherited);
       // A field from another object may be a coincidence, so a refusal needs a second sign.
       const isProbablyOtherObject =
         foreignField &&
         (hasOriginalMoved ||
           (hasLostFingerprint && isString(foreignField)) ||
           hasRemovedUntracked ||
-          !unlessOtherId(node, own));
+          !unlessOtherId(node, inherited));
       if (isProbablyOtherObject)
         for (const part of node.flatten())
           report(mapping.hiddenOf(part).find(isFromOtherObject(part)), /* refuses */ true);
-      if (hasOriginalMoved) report(own.hidden?.[0]);
+      if (hasOriginalMoved) report(inherited.hidden?.[0]);
     }
   };
   if (base) check([next], [base, ...otherValues], false);

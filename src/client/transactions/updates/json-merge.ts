@@ -16,10 +16,12 @@ import { groupBy, without } from './match-items.js';
 import type { OriginalPart } from './original-part.js';
 import type { StoredTexts } from './stored-texts.js';
 
-/** A fraction that uses all the digits of a double. */
+/** Matches a fraction that uses all the digits of a double, such as 0.30000000000000004. */
 const ROUNDED_FRACTION = /^-?(?=[\d.]{16})\d+\./;
-const BORROWED = 'may be a new value, or a copy of one that the schema has already converted';
-const FALLBACK = 'may be a new value, or a copy of a fallback that stands for another stored value';
+const MAY_BE_CONVERTED =
+  'may be a new value, or a copy of one that the schema has already converted';
+const MAY_BE_FALLBACK =
+  'may be a new value, or a copy of a fallback that stands for another stored value';
 const AMBIGUOUS_ADVICE =
   'Modify its object in place, or edit the value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
@@ -39,6 +41,7 @@ interface Choice {
   readonly parent: JsonNode | undefined;
 }
 
+/** One candidate for the text to store. `SchemaMerge` builds several, with different `switched`. */
 export class JsonMerge {
   readonly text: string;
   readonly choices = new Map<JsonNode, Choice>();
@@ -46,10 +49,11 @@ export class JsonMerge {
   dropped: JsonNode | undefined;
   /** A leaf that could have come from several different stored values, which fails the update. */
   #ambiguous: JsonNode | undefined;
-  /** The fields of new objects that have the name and value of a converted field. */
-  readonly #copied: JsonNode[] = [];
-  /** Those of `#copied` that were written in the stored form of the converted field. */
-  readonly #borrowed = new Set<JsonNode>();
+  /** The fields of new objects that have the name and decoded value of a converted field. */
+  readonly #possibleCopies: JsonNode[] = [];
+  /** The possible copies that were written in the stored form of the converted field. */
+  readonly #convertedBack = new Set<JsonNode>();
+  /** The leaves that JSON cannot represent, such as a Set. */
   readonly #nonJson: JsonNode[] = [];
 
   constructor(
@@ -65,7 +69,7 @@ export class JsonMerge {
    * Warns or throws if `text` loses data, or rests on a guess. Call it only for the final merge.
    */
   reportLosses(strict: boolean): void {
-    this.#reportCopied(strict);
+    this.#reportPossibleCopies(strict);
     if (this.#ambiguous) {
       const problem = `is ${this.#ambiguous.text}, which this update has read from several different stored values`;
       throw invalidValueError(this.#ambiguous, problem, AMBIGUOUS_ADVICE);
@@ -75,16 +79,23 @@ export class JsonMerge {
   }
 
   /**
-   * Reports a field of a new object that may or may not be a copy of a converted field. If it is a
-   * new value, the converted field's stored form is wrong for it. If it is a copy and is written as
-   * it was read, the stored value is lost: for example, one that a schema reads as its fallback.
+   * A field of a new object that equals a converted field may be a copy of that field, or a new
+   * value. Reports the field if the form in which it was written may be the wrong one:
+   *
+   * - A schema reads `"price":150` as 1.5, and the callback adds `{ name: 'new', price: 1.5 }`. The
+   *   price is converted back to 150, which may be wrong for a new value.
+   * - A schema reads `"state":"archived"` as its fallback `'draft'`, and the callback moves a clone
+   *   of the object. The clone is written as it was read, so `"archived"` is lost.
    */
-  #reportCopied(strict: boolean): void {
+  #reportPossibleCopies(strict: boolean): void {
     const { originals, relocated } = this.mapping;
+    // Whether the field's object looks like the object from which its original was read.
     const isEdit = (node: JsonNode) =>
       node.parent?.fingerprint === originals.get(node)?.read.parent?.fingerprint;
     // A field needs no check if it is written as it is, in what looks like the same object.
-    const unclear = this.#copied.filter((node) => !isEdit(node) || this.#borrowed.has(node));
+    const unclear = this.#possibleCopies.filter(
+      (node) => !isEdit(node) || this.#convertedBack.has(node),
+    );
     if (unclear.length === 0) return;
     const stillWritten = new Set(
       without(originals.keys(), unclear).map((node) => originals.get(node)),
@@ -96,6 +107,7 @@ export class JsonMerge {
       const storedForms = new Set(
         converted.map(({ stored }) => normalize(stored as JsonNode).content),
       );
+      // The fields that may have been copied, and the fingerprints and ids of their objects.
       const sources = converted.filter(isSubstantiallyConverted);
       const sourceIdentifiers = new Set(
         sources.flatMap(({ read }) => [read.parent?.fingerprint, read.parent?.id]),
@@ -105,26 +117,28 @@ export class JsonMerge {
       // fallback.
       const hasLostFallback = lostSources.some(({ stored }) => !Number(stored?.text));
       for (const node of nodes) {
-        const [own, parent] = [originals.get(node), node.parent ?? node];
+        const [original, parent] = [originals.get(node), node.parent ?? node];
         const { id, fingerprint } = parent;
         const isCopy =
           sourceIdentifiers.has(fingerprint) ||
-          (!!id && id !== own?.read.parent?.id && sourceIdentifiers.has(id));
-        if (!this.#borrowed.has(node)) {
+          (!!id && id !== original?.read.parent?.id && sourceIdentifiers.has(id));
+        if (!this.#convertedBack.has(node)) {
           // Written as it was read. If it is a copy of a converted field, the stored value is lost.
           const losesStoredForm =
-            isCopy && lostSources.length > 0 && (!own?.isConverted || storedForms.size > 1);
-          const isUnknown =
-            !id && (!own || (relocated.has(parent) && isSubstantiallyConverted(own)));
-          if (losesStoredForm || (hasLostFallback && isUnknown))
-            reportAmbiguity(node, FALLBACK, strict);
+            isCopy && lostSources.length > 0 && (!original?.isConverted || storedForms.size > 1);
+          const hasUnknownSource =
+            !id && (!original || (relocated.has(parent) && isSubstantiallyConverted(original)));
+          if (losesStoredForm || (hasLostFallback && hasUnknownSource))
+            reportAmbiguity(node, MAY_BE_FALLBACK, strict);
         } else if (storedForms.size > 1) this.#ambiguous ??= node;
         else if (node.isJson && sources.length > 0) {
           // Written in a converted field's stored form, which is wrong if the value is new.
           const isNew =
             !isCopy ||
-            (own ? isEdit(node) : !sourceIdentifiers.has(id) && !sourceIdentifiers.has(undefined));
-          if (isNew) reportAmbiguity(node, BORROWED, strict || (isEdit(node) && !isCopy));
+            (original
+              ? isEdit(node)
+              : !sourceIdentifiers.has(id) && !sourceIdentifiers.has(undefined));
+          if (isNew) reportAmbiguity(node, MAY_BE_CONVERTED, strict || (isEdit(node) && !isCopy));
         }
       }
     }
@@ -135,22 +149,31 @@ export class JsonMerge {
     const isCopy = this.mapping.inheritsFrom.get(node) !== original;
     const isLeafOfNewObject =
       node.kind === 'leaf' && !this.mapping.identities.has(node.parent ?? node);
-    const source = isLeafOfNewObject ? this.storedTexts.ofConverted(node)?.[0]?.stored : undefined;
-    if (source) this.#copied.push(node);
+    const storedForm = isLeafOfNewObject
+      ? this.storedTexts.ofConverted(node)?.[0]?.stored
+      : undefined;
+    if (storedForm) this.#possibleCopies.push(node);
     // An unchanged leaf keeps its stored text.
     if (original?.stored && original.isOpaque && isSameJson(node, original.read)) {
-      const digits = isLeafOfNewObject && this.storedTexts.ofInteger(node);
-      if (digits && digits.size > 1 && !isInPlace(node, original.read, digits.values()))
+      // Several stored integers may round to this number, and a new object may hold any of them.
+      const storedIntegers = isLeafOfNewObject && this.storedTexts.ofInteger(node);
+      if (
+        storedIntegers &&
+        storedIntegers.size > 1 &&
+        !isInPlace(node, original.read, storedIntegers.values())
+      )
         this.#ambiguous ??= node;
       // A copy must get no hidden fields, and the stored form of a converted object may have some.
       const mayLeak = isCopy && original.stored.hasObjects;
       if (!mayLeak && (!original.isConverted || this.#usesDefault('converted', node)))
         return original.stored.text;
-    } else if (source && !source.hasObjects) {
-      const isRounded = ROUNDED_FRACTION.test(node.text) && +source.text === node.value;
+    } else if (storedForm && !storedForm.hasObjects) {
+      // Convert the leaf back if decoding only rounded it, if it is not JSON (such as a Set), or if
+      // it is switched.
+      const isRounded = ROUNDED_FRACTION.test(node.text) && +storedForm.text === node.value;
       if (isRounded || !node.isJson || !this.#usesDefault('copied', node)) {
-        this.#borrowed.add(node);
-        return source.text;
+        this.#convertedBack.add(node);
+        return storedForm.text;
       }
     }
     const paired = original?.isOpaque === false ? original : undefined;
@@ -159,10 +182,7 @@ export class JsonMerge {
     return this.#writeLeaf(node);
   }
 
-  /**
-   * If nothing in the object has changed (`isIntact`), its stored text is reused with its
-   * whitespace.
-   */
+  /** If nothing in the object has changed, its stored text is reused with its whitespace. */
   #writeObject(node: JsonNode, original: OriginalPart | undefined): string {
     const inheritsFrom = this.mapping.inheritsFrom.get(node);
     const oldNames = original?.fields?.keys();
@@ -203,9 +223,10 @@ export class JsonMerge {
   }
 
   /**
-   * After a schema has sorted and converted an array, some items have no known stored form. If all
-   * of these items are unchanged, it does not matter which unpaired stored item each of them stands
-   * for. Returns a stored text for each in that case.
+   * After a schema has sorted and converted an array, some items have no known stored form. For
+   * example, `["b ","a "]` is read as `['a', 'b']`. If all such items are unchanged, any assignment
+   * of the unpaired stored texts to them loses nothing. Returns such an assignment, or else
+   * undefined.
    */
   #placeUnpaired(
     items: readonly JsonNode[],
