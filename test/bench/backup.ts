@@ -91,7 +91,7 @@ function generateBackup(path: string): Promise<void> {
     const state = new StateHash();
     while (state.keys < KEYS) {
       const lines = Array.from({ length: Math.min(1_000, KEYS - state.keys) }, (_, i) => ({
-        name: keyAt(state.keys + i),
+        latin1Key: keyAt(state.keys + i),
         value: anyValue().toString(),
         version,
         expiresAt: undefined,

@@ -67,10 +67,7 @@ export class BackupFile {
     return Date.parse(this.header.at);
   }
 
-  /**
-   * Yields the key lines in batches, and checks their order and count. A line's `name` is its key
-   * as latin1 text.
-   */
+  /** Yields the key lines in batches, and checks their order and count. */
   async *lines(): AsyncGenerator<BackupLine[]> {
     let count = 0;
     // Keys are never empty, so '' sorts before the first one.
@@ -79,9 +76,9 @@ export class BackupFile {
       const texts = piece.toString().split('\n').slice(0, -1);
       const lines = texts.map((text) => {
         const line = parseLine(parseFields(text));
-        if (line === undefined || line.name <= previousKey)
+        if (line === undefined || line.latin1Key <= previousKey)
           throw damagedBackupError(this.name, 'has a line that is invalid or out of order');
-        previousKey = line.name;
+        previousKey = line.latin1Key;
         return line;
       });
       count += lines.length;
@@ -201,14 +198,14 @@ function parseSavedAccess(name: string, { access, cas }: Fields): SavedAccess {
 
 /** Returns undefined if the fields are not those of a valid key line. */
 function parseLine({ key, value, version, expiresAt, deleted }: Fields): BackupLine | undefined {
-  // `name` is the key's bytes as Latin-1 text. An ASCII key needs no conversion. An invalid key
-  // becomes '', which fails the caller's check of the key order.
+  // An ASCII key is already Latin-1 text. An invalid key becomes '', which fails the caller's check
+  // of the key order.
   const isAscii = typeof key === 'string' && !NOT_ASCII.test(key);
-  const name = isAscii ? key : toLatin1(jsonToBytes(key) ?? new Uint8Array(0));
-  if (deleted === true) return { name, value: undefined, version: '', expiresAt: undefined };
+  const latin1Key = isAscii ? key : toLatin1(jsonToBytes(key) ?? new Uint8Array(0));
+  if (deleted === true) return { latin1Key, value: undefined, version: '', expiresAt: undefined };
   const isValid =
     (typeof value === 'string' || jsonToBytes(value) !== undefined) &&
     typeof version === 'string' &&
     (expiresAt === undefined || (typeof expiresAt === 'string' && Date.parse(expiresAt) > 0));
-  return isValid ? { name, value: value as BytesJson, version, expiresAt } : undefined;
+  return isValid ? { latin1Key, value: value as BytesJson, version, expiresAt } : undefined;
 }

@@ -10,7 +10,7 @@ const IDLE_REQUEST_THRESHOLD = 20;
 /**
  * The bounds of one pause, which normally lasts as long as the work before it. Work shorter than
  * `min` accumulates, because timers cannot wait that briefly. Work longer than `max` was mostly
- * spent waiting for a node, so it earns no longer pause.
+ * spent waiting for a node, so the pause does not grow with it.
  */
 const PAUSE_MS = { min: 4, max: 1_000 };
 

@@ -54,10 +54,7 @@ export interface BackupSummary {
   readonly state: string;
 }
 
-/**
- * The line of one key, whose `name` is the key as latin1 text. A line without a value records a
- * deletion.
- */
+/** The line of one key. A line without a value records a deletion. */
 export interface BackupLine extends Keyed {
   readonly value: BytesJson | undefined;
   readonly version: string;
@@ -68,8 +65,8 @@ export interface BackupLine extends Keyed {
 export const NOT_ASCII = /[\u0080-\uffff]/;
 
 /** Formats a line as `kvctl export` does. */
-export function formatBackupLine({ name, value, version, expiresAt }: BackupLine): string {
-  const key = NOT_ASCII.test(name) ? bytesToJson(latin1ToKey(name)) : name;
+export function formatBackupLine({ latin1Key, value, version, expiresAt }: BackupLine): string {
+  const key = NOT_ASCII.test(latin1Key) ? bytesToJson(latin1ToKey(latin1Key)) : latin1Key;
   return `${JSON.stringify(value === undefined ? { key, deleted: true } : { key, value, version, expiresAt })}\n`;
 }
 
@@ -101,7 +98,9 @@ export class StateHash {
   add(lines: readonly BackupLine[]): void {
     this.keys += lines.length;
     this.#hash.update(
-      lines.map(({ name, version }) => `${name.length} ${name} ${version}\n`).join(''),
+      lines
+        .map(({ latin1Key, version }) => `${latin1Key.length} ${latin1Key} ${version}\n`)
+        .join(''),
       'latin1',
     );
   }
@@ -156,7 +155,7 @@ export class BackupFileWriter {
   }
 
   /** Ends the current piece. Returns it with its checksum line, which also carries `fields`. */
-  #finishPiece(fields: object): [piece: Buffer, seal: Buffer] {
+  #finishPiece(fields: object): [piece: Buffer, checksumLine: Buffer] {
     const piece = Buffer.from(this.#piece);
     this.#piece = '';
     const sha256 = this.#hash.update(piece).copy().digest('hex');

@@ -3,12 +3,9 @@
 
 import { bytesToDisplay } from '../../output/byte-text.js';
 
-/**
- * An item with a key. `name` is the key as latin1 text, because such strings sort in the same order
- * as their bytes.
- */
 export interface Keyed {
-  readonly name: string;
+  /** One character per byte, so that keys compare as strings in the order of their bytes. */
+  readonly latin1Key: string;
 }
 
 /** Batches of items, in ascending key order. */
@@ -22,13 +19,13 @@ export interface KeyedPair<A, B> extends Keyed {
   readonly right: B | undefined;
 }
 
-export function latin1ToKey(name: string): Uint8Array {
-  return Buffer.from(name, 'latin1');
+export function latin1ToKey(latin1Key: string): Uint8Array {
+  return Buffer.from(latin1Key, 'latin1');
 }
 
 /** Formats a key for a message, in quotes. */
-export function quoteKey(name: string): string {
-  return `"${bytesToDisplay(latin1ToKey(name))}"`;
+export function quoteKey(latin1Key: string): string {
+  return `"${bytesToDisplay(latin1ToKey(latin1Key))}"`;
 }
 
 /**
@@ -49,9 +46,13 @@ export async function* mergeKeys<A extends Keyed, B extends Keyed>(
       while (!leftCursor.needsFill && !rightCursor.needsFill) {
         const isLeftFirst =
           rightCursor.head === undefined ||
-          (leftCursor.head !== undefined && leftCursor.head.name < rightCursor.head.name);
-        const { name } = (isLeftFirst ? leftCursor.head : rightCursor.head) as Keyed;
-        pairs.push({ name, left: leftCursor.take(name), right: rightCursor.take(name) });
+          (leftCursor.head !== undefined && leftCursor.head.latin1Key < rightCursor.head.latin1Key);
+        const { latin1Key } = (isLeftFirst ? leftCursor.head : rightCursor.head) as Keyed;
+        pairs.push({
+          latin1Key,
+          left: leftCursor.take(latin1Key),
+          right: rightCursor.take(latin1Key),
+        });
       }
       yield pairs;
     }
@@ -95,8 +96,8 @@ class BatchCursor<T extends Keyed> {
   }
 
   /** Consumes and returns the next item if it has this key. */
-  take(name: string): T | undefined {
-    return this.head?.name === name ? this.#batch[this.#index++] : undefined;
+  take(latin1Key: string): T | undefined {
+    return this.head?.latin1Key === latin1Key ? this.#batch[this.#index++] : undefined;
   }
 
   async fill(): Promise<void> {

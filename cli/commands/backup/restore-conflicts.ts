@@ -7,10 +7,10 @@ import { quoteKey } from './key-merge.js';
 
 /** The explanations for why the target key range contains conflicting keys. */
 const CAUSES = {
-  otherPlace: 'The --to destination is not empty.',
+  otherPrefix: 'The --to destination is not empty.',
   otherCluster:
     'This is not the cluster that was backed up. If it was re-created, applications have written to it before their data was restored.',
-  later: 'These keys were written after the backup.',
+  writtenAfterBackup: 'These keys were written after the backup.',
 };
 
 /** Counts keys, and remembers the first one as an example for messages. */
@@ -18,9 +18,8 @@ export class KeyCounter {
   count = 0;
   #first = '';
 
-  /** `name` is the key as latin1 text. */
-  add(name: string): void {
-    if (this.count++ === 0) this.#first = name;
+  add(latin1Key: string): void {
+    if (this.count++ === 0) this.#first = latin1Key;
   }
 
   /** Text such as `1 key ("a")` or `2 keys (such as "a")`. */

@@ -1,6 +1,6 @@
 // The core of `kvctl restore`. It merges the keys of a backup with those in the cluster, in key
 // order, and writes the differences. `checkRestore` makes a first, read-only pass, and
-// `restoreKeys` then writes. Throughout, `name` is a key as latin1 text.
+// `restoreKeys` then writes.
 
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -15,17 +15,14 @@ import { isSameOrigin } from './chain.js';
 import { latin1ToKey, mergeKeys, quoteKey, type Keyed, type KeyedPair } from './key-merge.js';
 import { RestoreConflicts, KeyCounter } from './restore-conflicts.js';
 import { pauseOrThrow } from './retry.js';
-import { readSelectedLines, toTargetName, type RestoreSelection } from './selection.js';
+import { readSelectedLines, toTargetKey, type RestoreSelection } from './selection.js';
 
 /** The maximum number of keys and bytes from the cluster that are compared in one batch. */
 const MAX_BATCH_KEYS = 256;
 const MAX_BATCH_BYTES = 1024 * 1024;
 const MAX_WRITE_BATCHES_IN_FLIGHT = 6;
 
-/**
- * The inherited selection names the backup files (`chain`) and the keys to restore: either `keys`,
- * or all with the prefix `from`. In the cluster, the prefix `to` replaces `from`.
- */
+/** What to restore, into which cluster, and how. */
 export interface RestoreJob extends RestoreSelection {
   readonly kv: Kv<Uint8Array>;
   /**
@@ -81,30 +78,28 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     // Only `refuse` fails on conflicts, so the other modes need not read the cluster here.
     job.onConflict === 'refuse' ? readClusterEntries(job) : [],
   )) {
-    for (const { name, left: saved, right: current } of pairs) {
+    for (const { latin1Key, left: saved, right: current } of pairs) {
       if (current !== undefined && !isEqual(saved, current))
-        (saved === undefined ? conflicts.extra : conflicts.differing).add(name);
+        (saved === undefined ? conflicts.extra : conflicts.differing).add(latin1Key);
       if (saved === undefined) continue;
       keys++;
-      if (valueToPut(job, saved) === undefined) expired.add(name);
+      if (valueToPut(job, saved) === undefined) expired.add(latin1Key);
       const problem = findEntryProblem(saved, limits);
       if (problem === undefined) continue;
-      throw usageError(`the key ${quoteKey(name)} ${problem}`, 'Nothing was written.');
+      throw usageError(`the key ${quoteKey(latin1Key)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
-  // `--replace` deletes a key whose saved value has expired. Refuse if it would do only that to the
-  // whole prefix, or to any key that was named with --key.
+  // `--replace` deletes a key whose saved value has expired. Refuse if every key of the prefix has
+  // expired, or any key that was named with --key.
   const wouldOnlyDelete = job.keys === undefined ? expired.count === keys : expired.count > 0;
   if (wouldOnlyDelete && job.onConflict === 'replace') await throwIfSelectedKeysExist(job, expired);
   if (conflicts.count === 0) return keys;
-  // Choose the explanation for the conflicts. The keys were in the way under the `--to` prefix,
-  // were written to this cluster after the backup, or belong to a different cluster.
-  if (job.from !== job.to) throw conflicts.toError('otherPlace');
+  if (job.from !== job.to) throw conflicts.toError('otherPrefix');
   const { header } = job.chain.at(-1) as BackupFile;
   // Only the cluster is compared: the copy of `header` has the same prefix.
   const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
-  throw conflicts.toError(isSameCluster ? 'later' : 'otherCluster');
+  throw conflicts.toError(isSameCluster ? 'writtenAfterBackup' : 'otherCluster');
 }
 
 /**
@@ -129,10 +124,10 @@ export async function* previewRestore(
   tally: RestoreTally,
 ): AsyncGenerator<KeyChange[]> {
   for await (const pairs of findKeysToWrite(job, tally)) {
-    yield pairs.flatMap(({ name, left: saved, right: current }) => {
+    yield pairs.flatMap(({ latin1Key, left: saved, right: current }) => {
       const type = valueToPut(job, saved) === undefined ? 'delete' : 'put';
       // Classifies the write as a create, overwrite or delete.
-      return predictChanges(type, latin1ToKey(name), current !== undefined);
+      return predictChanges(type, latin1ToKey(latin1Key), current !== undefined);
     });
   }
 }
@@ -171,20 +166,20 @@ async function* findKeysToWrite(job: RestoreJob, tally: RestoreTally): AsyncGene
   for await (const pairs of mergeKeys(readBackupEntries(job), readClusterEntries(job))) {
     const writes: EntryPair[] = [];
     for (const pair of pairs) {
-      const { name, left: saved, right: current } = pair;
+      const { latin1Key, left: saved, right: current } = pair;
       if (saved !== undefined) keys++;
       if (current !== undefined && isEqual(saved, current)) tally.counts.unchanged++;
       else if (current === undefined || job.onConflict === 'replace') writes.push(pair);
-      else countKept(tally, name, saved);
+      else countKept(tally, latin1Key, saved);
     }
     yield writes;
     job.onKeys(keys);
   }
 }
 
-function countKept(tally: RestoreTally, name: string, saved: KeyEntry | undefined): void {
+function countKept(tally: RestoreTally, latin1Key: string, saved: KeyEntry | undefined): void {
   tally.counts.kept++;
-  if (saved !== undefined) tally.notRestored.add(name);
+  if (saved !== undefined) tally.notRestored.add(latin1Key);
 }
 
 /** Returns undefined if the backup lacks the key, or if its value has expired since the backup. */
@@ -195,11 +190,11 @@ function valueToPut({ time }: RestoreJob, saved: KeyEntry | undefined): Uint8Arr
 /** Puts or deletes one key, and retries until that succeeds or `giveUpMs` has passed. */
 async function writeUntilDone(
   job: RestoreJob,
-  { name, left: saved, right: current }: EntryPair,
+  { latin1Key, left: saved, right: current }: EntryPair,
   tally: RestoreTally,
 ): Promise<KeyResult> {
   const { kv, time } = job;
-  const key = latin1ToKey(name);
+  const key = latin1ToKey(latin1Key);
   const startedAtMs = time.nowMs();
   const expiresAtMs = saved?.expiresAtMs;
   let value = valueToPut(job, saved);
@@ -215,11 +210,11 @@ async function writeUntilDone(
         ? kv.delete(key)
         : kv.put(key, value, { expiresAtMs }));
       if (shadowedBy === undefined) return value === undefined ? 'deleted' : 'written';
-      // The write lost to a newer version, such as a delete from a clock that is slightly ahead.
-      // The retry gets a higher version.
+      // The write is shadowed by a newer version, such as a delete from a clock that is slightly
+      // ahead. The retry gets a higher version.
       throw new KvError(
         'UNAVAILABLE',
-        `newer writes keep superseding the restored value of ${quoteKey(name)}`,
+        `newer writes keep superseding the restored value of ${quoteKey(latin1Key)}`,
         {
           outcome: 'unknown',
         },
@@ -251,8 +246,8 @@ function wasRejectedAsExpired(
 
 async function* readBackupEntries(selection: RestoreSelection): AsyncGenerator<KeyEntry[]> {
   for await (const lines of readSelectedLines(selection)) {
-    yield lines.map(({ name, value, expiresAt }) => ({
-      name,
+    yield lines.map(({ latin1Key, value, expiresAt }) => ({
+      latin1Key,
       value: typeof value === 'string' ? Buffer.from(value) : (jsonToBytes(value) as Uint8Array),
       expiresAtMs: expiresAt === undefined ? undefined : Date.parse(expiresAt),
     }));
@@ -266,8 +261,8 @@ async function* readBackupEntries(selection: RestoreSelection): AsyncGenerator<K
 async function* readClusterEntries(job: RestoreJob): AsyncGenerator<KeyEntry[]> {
   if (job.keys === undefined)
     return yield* scanRange(job, latin1ToKey(job.to), prefixEnd(latin1ToKey(job.to)));
-  for (const name of job.keys) {
-    const key = latin1ToKey(toTargetName(job, name));
+  for (const latin1Key of job.keys) {
+    const key = latin1ToKey(toTargetKey(job, latin1Key));
     yield* scanRange(job, key, keyAfter(key));
   }
 }
@@ -291,7 +286,7 @@ async function* scanRange(
         lastKey = key;
         failingSinceMs = undefined;
         bytes += value.length;
-        batch.push({ name: toLatin1(key), value, expiresAtMs });
+        batch.push({ latin1Key: toLatin1(key), value, expiresAtMs });
         if (batch.length < MAX_BATCH_KEYS && bytes < MAX_BATCH_BYTES) continue;
         yield batch;
         [batch, bytes] = [[], 0];
@@ -313,11 +308,12 @@ function isEqual(a: KeyEntry | undefined, b: KeyEntry): boolean {
 
 /** Returns the reason why the cluster cannot store an entry, or undefined if it can. */
 function findEntryProblem(
-  { name, value }: KeyEntry,
+  { latin1Key, value }: KeyEntry,
   { maxKeyBytes, maxValueBytes }: { maxKeyBytes: number; maxValueBytes: number },
 ): string | undefined {
-  if (name.length === 0 || name.length > maxKeyBytes) return `must have 1 to ${maxKeyBytes} bytes`;
-  if (isReserved(latin1ToKey(name))) return 'is reserved for internal use';
+  if (latin1Key.length === 0 || latin1Key.length > maxKeyBytes)
+    return `must have 1 to ${maxKeyBytes} bytes`;
+  if (isReserved(latin1ToKey(latin1Key))) return 'is reserved for internal use';
   if (value.length <= maxValueBytes) return undefined;
   return `has a value of ${value.length} bytes, but the nodes' --max-value-bytes is ${maxValueBytes}`;
 }

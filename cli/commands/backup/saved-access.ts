@@ -1,5 +1,5 @@
-// Fetches the access record (the custom roles and certificate revocations) for `kvctl backup`, and
-// finds the saved copy that `kvctl restore` should apply.
+// Fetches the access record for `kvctl backup`, and finds the saved copy that `kvctl restore`
+// should apply.
 
 import {
   ACCESS_KEY,
@@ -43,9 +43,9 @@ export async function fetchAccess(
  * Returns the roles and revocations to restore with a chain (a full backup and its increments), or
  * undefined if none were saved. The chain must have been read to its end.
  *
- * They come from the chain's newest file that has any, or else from a later backup in the folder. A
- * later backup's revocations are always added. Otherwise, restoring Monday's backup would readmit a
- * certificate that was revoked on Tuesday.
+ * The roles and revocations come from the chain's newest file that has any, or else from a later
+ * backup in the folder. A later backup's revocations are always added. Otherwise, restoring
+ * Monday's backup would readmit a certificate that was revoked on Tuesday.
  */
 export async function findSavedAccess(
   chain: BackupChain,
@@ -67,7 +67,7 @@ export async function findSavedAccess(
 
 /**
  * Adds the revocations of a later backup. The certificate authority may have been replaced in
- * between, so the result lists the authorities (`cas`) of both.
+ * between, so the result lists the authorities of both.
  */
 function addLaterRevocations(first: SavedAccess, later: SavedAccess): SavedAccess {
   const withRevocations = [first, later].filter(({ revoked }) => revoked.size > 0);

@@ -1,6 +1,6 @@
 // Selects the keys that `kvctl restore` takes from a backup (`--prefix`, `--key`), and renames them
-// (`--to`). Keys and prefixes are latin1 text here, and a key in that form is called a `name`. A
-// chain is a full backup plus its incremental backups.
+// (`--to`). Keys and prefixes are Latin-1 text here. A chain is a full backup plus its incremental
+// backups.
 
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { usageError, type CommandFailure } from '../../output/failure.js';
@@ -57,29 +57,29 @@ export function selectPrefix(chain: BackupChain, prefix?: string, to?: string): 
 /** Selects individual keys. `to` renames the key, and is allowed only if there is just one. */
 export function selectKeys(
   chain: BackupChain,
-  names: readonly string[],
+  latin1Keys: readonly string[],
   to?: string,
 ): RestoreSelection {
   const backedUpPrefix = savedPrefix(chain);
-  if (!names.every((name) => name.startsWith(backedUpPrefix)))
+  if (!latin1Keys.every((latin1Key) => latin1Key.startsWith(backedUpPrefix)))
     throw outsideBackupError('--key', backedUpPrefix);
-  const keys = new Set(names.toSorted());
+  const keys = new Set(latin1Keys.toSorted());
   if (to === undefined) return { chain, from: '', to: '', keys, isEntireBackup: false };
   // A rename treats the whole key as the prefix to replace.
   if (keys.size > 1)
     throw usageError(
       '--to renames a single key, so it cannot be combined with more than one --key',
     );
-  return { chain, from: names[0] as string, to, keys, isEntireBackup: false };
+  return { chain, from: latin1Keys[0] as string, to, keys, isEntireBackup: false };
 }
 
-/** Returns the name that a selected key gets in the cluster. */
-export function toTargetName({ from, to }: RestoreSelection, name: string): string {
-  return to + name.slice(from.length);
+/** Returns the key under which a selected key is restored. */
+export function toTargetKey({ from, to }: RestoreSelection, latin1Key: string): string {
+  return to + latin1Key.slice(from.length);
 }
 
 /**
- * Yields the selected keys under their target names. Throws at the end if nothing matched or a
+ * Yields the selected keys with `to` in place of `from`. Throws at the end if nothing matched or a
  * `--key` was not found, because the intended keys are then in another snapshot or mistyped.
  */
 export async function* readSelectedLines(
@@ -89,18 +89,20 @@ export async function* readSelectedLines(
   const missingKeys = new Set(keys);
   let count = 0;
   for await (const allLines of readChain(chain)) {
-    const lines = allLines.filter(({ name }) => keys?.has(name) ?? name.startsWith(from));
+    const lines = allLines.filter(
+      ({ latin1Key }) => keys?.has(latin1Key) ?? latin1Key.startsWith(from),
+    );
     count += lines.length;
-    if (keys !== undefined) for (const { name } of lines) missingKeys.delete(name);
+    if (keys !== undefined) for (const { latin1Key } of lines) missingKeys.delete(latin1Key);
     yield from === to
       ? lines
-      : lines.map((line) => ({ ...line, name: toTargetName(selection, line.name) }));
+      : lines.map((line) => ({ ...line, latin1Key: toTargetKey(selection, line.latin1Key) }));
   }
   // The first `--key` that was not found, if any.
   const [missingKey] = missingKeys;
   if (count > 0 && missingKey === undefined) return;
-  const isWanted = ({ name }: BackupLine) =>
-    missingKey === undefined ? name.startsWith(from) : name === missingKey;
+  const isWanted = ({ latin1Key }: BackupLine) =>
+    missingKey === undefined ? latin1Key.startsWith(from) : latin1Key === missingKey;
   const otherSnapshotTime = folder && (await findNewestSnapshotWith(folder, isWanted))?.header.at;
   // The backup of an empty cluster is valid, unless another snapshot in the folder has keys.
   if (isEntireBackup && otherSnapshotTime === undefined) return;

@@ -1,7 +1,6 @@
 // Writes the contents of one backup file: the differences between a snapshot of the cluster and the
 // existing chain (a full backup and its increments). To save traffic, the snapshot scan returns
-// values only for recently written keys, and just versions for the others. A line's `name` is its
-// key as latin1 text.
+// values only for recently written keys, and just versions for the others.
 
 import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { formatVersion } from '../../../src/core/records/version.js';
@@ -93,14 +92,14 @@ export async function writeSnapshot(
   for await (const pairs of joinSources(task)) {
     const lines = await fillInValues(task.snapshot, pairs);
     const changes: BackupLine[] = [];
-    for (const [i, { name, left: saved }] of pairs.entries()) {
+    for (const [i, { latin1Key, left: saved }] of pairs.entries()) {
       const line = lines[i];
       const chainLine = saved?.left;
       // Skip a key that has the same version in the chain, or is absent from both.
       if (line?.version === chainLine?.version) continue;
       if (line === undefined) deleted++;
       // A line without a value records a deletion.
-      changes.push(line ?? { name, value: undefined, version: '', expiresAt: undefined });
+      changes.push(line ?? { latin1Key, value: undefined, version: '', expiresAt: undefined });
     }
     stateHash.add(lines.filter((line) => line !== undefined));
     await file.add(changes);
@@ -153,13 +152,13 @@ async function fillInValues(
   pairs: readonly KeySources[],
 ): Promise<(BackupLine | undefined)[]> {
   const indexesToFetch = new Map<string, number>();
-  const lines = pairs.map(({ name, left: saved, right: line }, index) => {
+  const lines = pairs.map(({ latin1Key, left: saved, right: line }, index) => {
     if (line === undefined || line.value !== undefined) return line;
     const chainLine = saved?.left;
     const partialFileLine = saved?.right;
     if (chainLine?.version === line.version) return chainLine;
     if (partialFileLine?.version === line.version) return partialFileLine;
-    indexesToFetch.set(name, index);
+    indexesToFetch.set(latin1Key, index);
     return undefined;
   });
   if (indexesToFetch.size === 0) return lines;
@@ -182,7 +181,7 @@ function toBackupLine({
   expiresAtMs,
 }: Entry<Uint8Array | undefined>): BackupLine {
   return {
-    name: toLatin1(key),
+    latin1Key: toLatin1(key),
     value: value && bytesToJson(value),
     version: formatVersion(version),
     expiresAt: expiresAtMs === undefined ? undefined : formatIsoTime(expiresAtMs),

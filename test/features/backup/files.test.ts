@@ -83,7 +83,7 @@ async function backUpStates(
 async function readState(folder: MemoryFolder, atMs?: number): Promise<State> {
   const lines = (await collect(readChain(await openChainAt(folder, atMs)))).flat();
   return Object.fromEntries(
-    lines.map(({ name, value }) => [name, toLatin1(jsonToBytes(value) as Uint8Array)]),
+    lines.map(({ latin1Key, value }) => [latin1Key, toLatin1(jsonToBytes(value) as Uint8Array)]),
   );
 }
 
@@ -100,13 +100,13 @@ test('merging two sorted lists gives each key once and in order, however they ar
     .tuple(fc.subarray('abcdefgh'.split('')), fc.nat(8), fc.nat(8))
     .map(([names, a, b]) =>
       [names.slice(0, a), names.slice(a, a + b), names.slice(a + b)].map((batch) =>
-        batch.map((name) => ({ name })),
+        batch.map((latin1Key) => ({ latin1Key })),
       ),
     );
   return fc.assert(
     fc.asyncProperty(list, list, async (lefts, rights) => {
       const pairs = (await collect(mergeKeys(lefts, rights))).flat();
-      const names = pairs.map(({ name }) => name);
+      const names = pairs.map(({ latin1Key }) => latin1Key);
       expect(names).toEqual([...new Set(names)].sort());
       expect(pairs.flatMap(({ left }) => left ?? [])).toEqual(lefts.flat());
       expect(pairs.flatMap(({ right }) => right ?? [])).toEqual(rights.flat());
@@ -325,7 +325,7 @@ test('restoring a key or prefix that a snapshot lacks fails, and names the newes
         Object.keys(one).filter((name) => (isKey ? name === 'a' : name.startsWith('a'))),
       );
       const found = await collect(readSelectedLines(selection)).then(
-        (lines) => lines.flat().map(({ name }) => name),
+        (lines) => lines.flat().map(({ latin1Key }) => latin1Key),
         (error: CommandFailure) => /--at (.*)/.exec(error.advice)?.[1] ?? 'nowhere',
       );
       const newest = wanted.findLastIndex(({ length }) => length > 0);

@@ -224,7 +224,7 @@ const RESTORE_OLD_VERSIONS: DefectHooks = {
   target(kv, lines) {
     const target = kv.with({});
     target.put = async (key, value) => {
-      const line = lines.find(({ name }) => name === toLatin1(key as Uint8Array));
+      const line = lines.find(({ latin1Key }) => latin1Key === toLatin1(key as Uint8Array));
       const { version } = await kv.put(key, value, { version: parseVersion(line?.version ?? '') });
       return { version };
     };

@@ -43,7 +43,8 @@ async function read(bytes: string | Buffer): Promise<object> {
   const found: Record<string, unknown> = {};
   writeFileSync(join(folder, 'backup'), bytes);
   await withSingleFile(join(folder, 'backup'), true, async (file) => {
-    for (const { name, value } of (await collect(readChain([file]))).flat()) found[name] = value;
+    for (const { latin1Key, value } of (await collect(readChain([file]))).flat())
+      found[latin1Key] = value;
   });
   return found;
 }

@@ -125,7 +125,7 @@ export class SimBackups {
     } catch (error) {
       this.#addViolation('backup-chain', '', String(error));
     }
-    const saved = new Map(this.#lines.map((line) => [line.name, savedOf(line)]));
+    const saved = new Map(this.#lines.map((line) => [line.latin1Key, savedOf(line)]));
     // Two majorities may differ in writes that no majority had. The chain may follow either.
     for (const [key, version] of again) {
       if (version === '' && !saved.has(key)) scanned.delete(key);
@@ -202,11 +202,11 @@ export class SimBackups {
         if (!scanned.has(toLatin1(key)))
           this.#addViolation('restore-equal', toLatin1(key), 'a deleted key is back');
       }
-      for (const { name, value, expiresAt } of this.#lines) {
+      for (const { latin1Key, value, expiresAt } of this.#lines) {
         const endMs = expiresAt === undefined ? Infinity : Date.parse(expiresAt);
         const expected = `${toLatin1(jsonToBytes(value) as Uint8Array)} ${endMs}`;
-        if (endMs > sim.wallMs && found.get(name) !== expected)
-          this.#addViolation('restore-equal', name, 'it differs');
+        if (endMs > sim.wallMs && found.get(latin1Key) !== expected)
+          this.#addViolation('restore-equal', latin1Key, 'it differs');
       }
     });
   }
