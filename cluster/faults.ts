@@ -14,17 +14,18 @@ const MAX_DELAY_MS = 60_000;
 
 /**
  * Computes each node's drop rules for a network partition that cuts the `isolated` nodes off from
- * the nodes in `from`. If it is one-way, only messages to the `isolated` nodes are lost. Both sides
- * get rules, so that the partition persists if one node restarts and forgets its faults.
+ * the `others`. If it is one-way, only messages to the `isolated` nodes are lost. Both sides get
+ * rules, so that the partition persists if one node restarts and forgets its faults.
  */
 export function computeDropRules(
   isolated: readonly string[],
-  from: readonly string[],
+  others: readonly string[],
   oneWay: boolean,
 ): ReadonlyMap<string, DropRules> {
   const rulesByNode = new Map<string, DropRules>();
-  for (const id of isolated) rulesByNode.set(id, { dropTo: oneWay ? [] : from, dropFrom: from });
-  for (const id of from)
+  for (const id of isolated)
+    rulesByNode.set(id, { dropTo: oneWay ? [] : others, dropFrom: others });
+  for (const id of others)
     rulesByNode.set(id, { dropTo: isolated, dropFrom: oneWay ? [] : isolated });
   return rulesByNode;
 }

@@ -9,7 +9,7 @@ import { requireState, type ClusterContext } from './state/context.js';
 import { parseJsonFields } from '../src/client/api/codecs/codec.js';
 
 export interface LogLine {
-  /** ISO 8601 in UTC. A line without a time, as in a stack trace, gets that of the line before. */
+  /** ISO 8601 in UTC. A line without a time, as in a stack trace, gets the previous line's time. */
   readonly time: string;
   readonly text: string;
 }

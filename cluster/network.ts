@@ -58,8 +58,7 @@ export async function heal(context: ClusterContext): Promise<void> {
   const changes = new Map(
     listNodeSpecs(requireState(context)).map(({ id }) => [id, withoutNetworkFaults]),
   );
-  // No node is required to be running.
-  const faultsByNode = await changeFaults(context, changes, []);
+  const faultsByNode = await changeFaults(context, changes, /* required */ []);
   context.print('Removed all network partitions and delays.');
   for (const [id, { skewMs }] of faultsByNode) {
     if (skewMs === 0) continue;

@@ -8,10 +8,10 @@ import { tryOrUndefined } from '../process/system.js';
  * Looks up node `id` in the identity files on this machine, and returns its address and zone, or
  * undefined if no file lists it. Access commands use this to recognize node names.
  *
- * An identity file holds a private key, a certificate (described by `holder`), and the cluster's
- * member list as of when it was issued. `ownIdentity` is the file that kvctl runs with. The file
- * `<id>.pem` in the same directory is tried first, and then `ownIdentity`. A file that is
- * unreadable or belongs to another cluster is ignored.
+ * An identity file holds a private key, a certificate, and the cluster's member list as of when the
+ * certificate was issued. `ownIdentity` is the file that kvctl runs with. The file `<id>.pem` in
+ * the same directory is tried first, and then `ownIdentity`. A file that is unreadable or belongs
+ * to another cluster is ignored.
  */
 export function findCertifiedMember(
   ownIdentity: IdentitySource | undefined,

@@ -12,8 +12,8 @@ import type { Settings } from '../options/settings.js';
 import { isInContactWith } from './peers.js';
 
 /**
- * Once any node has responded, direct calls get this head start before other routes are tried (RFC
- * 8305).
+ * Once any node has responded, direct calls get this head start before other routes are tried, as
+ * in Happy Eyeballs (RFC 8305).
  */
 const HEAD_START_MS = 250;
 
@@ -156,8 +156,8 @@ export class MemberSearch {
   }
 
   /**
-   * Two clusters may have the same `clusterId`, so this also compares `clusterIdentity`, a random
-   * id chosen when a cluster first starts. Old releases report it as empty, which matches any.
+   * Two clusters may have the same `clusterId`, so this also compares the cluster identity. Old
+   * releases report an empty identity, which matches any.
    */
   #isFromThisCluster(response: StatusResponse): response is SuccessfulResponse {
     const { clusterId, clusterIdentity = '' } = this.cluster;

@@ -11,8 +11,8 @@ import { queryAllNodes, toClusterTime, type ClusterStatus } from './cluster-stat
 export type NodeEvent = LoggedEvent & { readonly node: string };
 
 /**
- * Events that were already fetched, by the node's writer id: a random id that is new at each start
- * of the node, so a restart invalidates the entry.
+ * Events that were already fetched, by the node's writer id, so that a restart invalidates the
+ * entry.
  */
 export type EventCache = Map<string | undefined, LoggedEvent[]>;
 

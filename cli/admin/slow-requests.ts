@@ -45,8 +45,8 @@ export async function fetchSlowRequests(
     ...(await client.slow()),
     ...(withoutLog ? { events: [] } : await client.events()),
   }));
-  // Adds the related commit and log events. `through` is the coordinator. `waitedFor` is the last
-  // replica to respond or, if the request failed, those that did not respond.
+  // Adds the related commit and log events. A request has waited for the last replica to respond
+  // or, if it failed, for the replicas that did not respond.
   const addRelatedActivity = (request: LoggedRequest & { through: string }): SlowRequestRow => {
     const { through, waitedFor, tookMs } = request;
     // Each node logs times by its own clock. `toClusterTime` makes them comparable.
@@ -54,7 +54,8 @@ export async function fetchSlowRequests(
     const msSinceStart = (node: string, atMs: number) =>
       toClusterTime(status, node, atMs) - startedAtMs;
     // Only a put waits for a group commit, a batch of writes that share one disk sync. A commit is
-    // related if its sync began and ended during the request. Each node's slowest comes first.
+    // related if its sync began and ended during the request. Each node's slowest commit comes
+    // first.
     const committingNodes = request.operation === 'put' ? waitedFor : [];
     const commits = committingNodes.flatMap((node) =>
       (responses.get(node)?.commits ?? [])
@@ -84,7 +85,7 @@ export async function fetchSlowRequests(
     .sort((a, b) => (failed ? b.atMs - a.atMs : b.tookMs - a.tookMs))
     .slice(0, limit)
     .map(addRelatedActivity);
-  // `checkHotKeys` is a rule of `kvctl doctor`. It reads each node's `slow` response.
+  // The notes come from a rule of `kvctl doctor`, which needs each node's list of slow requests.
   const nodes = status.nodes.map((node) => ({ ...node, slow: responses.get(node.id) }));
   return {
     rows,

@@ -119,9 +119,9 @@ export class StalenessProbe {
       pair.endpoints.map((endpoint) => this.#getClient(endpoint).describe()),
     );
     try {
-      for (let round = 0; !this.#isStopped && this.progress < 1; round++) {
+      for (let trialNumber = 0; !this.#isStopped && this.progress < 1; trialNumber++) {
         const endTurn = await this.#takeTurn();
-        await this.#runTrial(pair, round, endTurn)
+        await this.#runTrial(pair, trialNumber, endTurn)
           .finally(endTurn)
           .catch(async (error: unknown) => {
             if (!(error instanceof KvError) || FATAL_CODES.has(error.code)) throw error;
@@ -147,9 +147,9 @@ export class StalenessProbe {
   }
 
   /** Runs one trial. Ends its turn early if the delay is long, so that another trial can run. */
-  async #runTrial(pair: PairState, round: number, onLongWait: () => void): Promise<void> {
+  async #runTrial(pair: PairState, trialNumber: number, endTurn: () => void): Promise<void> {
     const { key, endpoints } = pair;
-    const delayStats = pair.after[round % pair.after.length] as PairState['after'][number];
+    const delayStats = pair.after[trialNumber % pair.after.length] as PairState['after'][number];
     const timed = async <T>(latencies: Latencies, send: (node: UnaryClient) => Promise<T>) => {
       const startedAtMs = performance.now();
       const response = await send(
@@ -161,7 +161,7 @@ export class StalenessProbe {
     const { version: writtenVersion = ZERO_VERSION } = await timed(pair.writes, (node) =>
       node.put(key, VALUE, { consistency: pair.write, ttlMs: TTL_MS }),
     );
-    if (delayStats.ms >= MAX_TURN_MS) onLongWait();
+    if (delayStats.ms >= MAX_TURN_MS) endTurn();
     if (delayStats.ms > 0) await sleep(delayStats.ms);
     const { version: readVersion = ZERO_VERSION } = await timed(pair.reads, (node) =>
       node.get(key, { consistency: pair.read }),

@@ -54,8 +54,8 @@ export function listNodesInContactWith(status: ClusterStatus, id: string): strin
  * one more failure.
  */
 export function computeVerdict(status: ClusterStatus): string {
-  // A node that is quarantined for its clock still serves as a replica. A node that did not respond
-  // to kvctl counts if other members are in contact with it.
+  // A quarantined node still serves as a replica. A node that did not respond to kvctl counts if
+  // other members are in contact with it.
   const serves = ({ id, report }: ObservedMember): boolean =>
     report
       ? ['serving', 'quarantined'].includes(report.state) && !isDiskHung(report)

@@ -1,5 +1,5 @@
-// Builds the "views" of stored entries: the plain objects that kvctl prints with `-o json` and `-o
-// jsonl`. Their fields are documented in cli/README.md.
+// Converts stored entries to the plain objects that kvctl prints with `-o json` and `-o jsonl`.
+// Their fields are documented in cli/README.md.
 
 import { formatVersion, type Version } from '../../src/core/records/version.js';
 import type { WatchChange } from '../../src/client/api/types/watches.js';
@@ -7,7 +7,7 @@ import type { Entry, Written } from '../../src/index.js';
 import { bytesToJson } from './byte-text.js';
 import { receiptView } from './failure.js';
 
-/** Returns the view of an entry. `receipt`, if present, lists each replica's response. */
+/** Converts an entry. `receipt`, if present, lists each replica's response. */
 export function entryView(entry: Entry<Uint8Array | undefined>) {
   const { key, value, receipt } = entry;
   return {
@@ -18,7 +18,7 @@ export function entryView(entry: Entry<Uint8Array | undefined>) {
   };
 }
 
-/** Returns the view of a watch event. */
+/** Converts a watch event. */
 export function changeView(change: WatchChange<Uint8Array | undefined>) {
   const { type } = change;
   if (type === 'resolved') return { type, at: formatIsoTime(change.atMs) };
@@ -26,7 +26,7 @@ export function changeView(change: WatchChange<Uint8Array | undefined>) {
   return { type, ...entryView(type === 'put' ? change : { ...change, value: undefined }) };
 }
 
-/** Returns the version, write time and expiry time, which the views of entries and writes share. */
+/** Returns the version, write time and expiry time, which are printed for entries and writes. */
 export function versionAndTimesView({ version, expiresAtMs }: Entry<unknown> | Written) {
   const expiresAt = expiresAtMs === undefined ? undefined : formatIsoTime(expiresAtMs);
   return { version: formatVersion(version), writtenAt: writtenAt(version), expiresAt };

@@ -48,8 +48,7 @@ export function buildCopyRows({ key, partition, replicas }: DifferenceReport): C
 /**
  * Converts a replica's copy for JSON output. `result` is `found`, `absent` or a kind of failure,
  * which `reason` explains. `digest` is the record's checksum. `hidden` marks a record that counts
- * as absent, because the replicas that lack it have already dropped all tombstones up to its
- * version.
+ * as absent, because its version is not above the horizon of the replicas that lack it.
  */
 export function copyView(replica: ExplainedReplica) {
   const { node, result, version, digest, recordBytes, valueBytes, tombstone, hidden } = replica;

@@ -1,5 +1,4 @@
-// Prints the results of acknowledged writes for commands such as `kvctl put`. A write is "shadowed"
-// if its key already has a newer version, so that last-write-wins hides it.
+// Prints the results of acknowledged writes for commands such as `kvctl put`.
 
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
@@ -11,8 +10,8 @@ import { versionAndTimesView } from './entry-view.js';
 type WrittenView = ReturnType<typeof writtenView>;
 
 /**
- * Converts an acknowledged write to its "view", the plain object that is printed as JSON.
- * `requestId` identifies a LINEARIZABLE write, and `receipt` lists each replica's response.
+ * Converts an acknowledged write to the plain object that is printed as JSON. `requestId`
+ * identifies a LINEARIZABLE write, and `receipt` lists each replica's response.
  */
 export function writtenView(key: Uint8Array, written: Written) {
   const { shadowedBy, requestId, receipt } = written;

@@ -229,8 +229,8 @@ async function startInTerminal(
 }
 
 /**
- * Handles the Perl helper's messages until the command exits: `failed ERRNO`, `stopped` and `ended
- * STATUS HAD_TERMINAL`. After `stopped`, a newline tells the helper to continue the command.
+ * Handles the Perl helper's messages until the command exits: `failed ERRNO`, `stopped` and
+ * `ended STATUS HAD_TERMINAL`. After `stopped`, a newline tells the helper to continue the command.
  */
 async function handleHelperMessages(
   lines: AsyncIterable<string>,

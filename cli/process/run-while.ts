@@ -52,7 +52,7 @@ export async function runWhileHeld(
   environment: NodeJS.ProcessEnv,
   graceMs: number,
 ): Promise<number> {
-  // These handlers use `groupPromise`, which is declared below, before any of them can run.
+  // `groupPromise` is declared below, but is set before any of these handlers can run.
   const terminate = (): void => void groupPromise.then((group) => group.terminate(graceMs));
   const forwardSignal = (signal: NodeJS.Signals): void =>
     void groupPromise.then((group) => group.signal(signal));

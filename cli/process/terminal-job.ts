@@ -19,8 +19,8 @@ const WAIT_STATUS = '${^CHILD_ERROR_NATIVE}';
  * - `started PID`: the command's process was created.
  * - `failed ERRNO`: the command could not be executed.
  * - `stopped`: the command was stopped. kvctl responds with one byte when it may continue.
- * - `ended WAIT_STATUS HAD_TERMINAL`: the command exited with this waitpid status. HAD_TERMINAL is 1 if
- *   it was in the foreground.
+ * - `ended WAIT_STATUS HAD_TERMINAL`: the command exited with this waitpid status. HAD_TERMINAL is 1
+ *   if it was in the foreground.
  *
  * The script forks the command, and then loops, waiting for the command to stop or exit. If the
  * command stopped, the script stops kvctl too, unless the command was in the background and kvctl

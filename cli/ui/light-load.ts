@@ -29,9 +29,9 @@ export class LightLoad {
   }
 
   #send(): void {
-    // `current` is the latest cluster status, or undefined if no page has polled recently.
-    const { current, settings } = this.poller;
-    const nodes = current ? listResponding(current) : [];
+    // There is no status if no page has polled recently.
+    const { current: status, settings } = this.poller;
+    const nodes = status ? listResponding(status) : [];
     const node = nodes[++this.#requestNumber % nodes.length];
     if (node === undefined || this.#inFlight >= MAX_IN_FLIGHT) return;
     const key = Buffer.from(`demo/load/${String(randomInt(KEY_COUNT)).padStart(3, '0')}`);

@@ -6,8 +6,8 @@ import type { Partition } from './api.js';
 import { listReachablePeers } from '../admin/peers.js';
 
 /**
- * Computes the web console's partition map. It compares the replicas of each partition (a hash
- * range of keys) by the root digests of their Merkle trees.
+ * Computes the web console's partition map. It compares the replicas of each partition by the root
+ * digests of their hash trees.
  *
  * Nodes respond at slightly different times, so a write in flight looks like a difference. A
  * partition therefore `differs` only if it was also unequal in the previous poll, and the digest of

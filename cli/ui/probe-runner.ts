@@ -3,6 +3,9 @@ import { errorView } from '../output/failure.js';
 import type { Failure, ProbeState } from './api.js';
 import type { ClusterPoller } from './cluster-poller.js';
 
+/** The prefix of the keys that the probe writes. */
+const KEY_PREFIX = 'bench/';
+
 /**
  * Runs the web console's staleness probe, which measures how often reads miss the latest write at
  * each consistency level. All pages share one run at a time, and the last result is kept.
@@ -29,8 +32,7 @@ export class ProbeRunner {
   async start(seconds: number): Promise<ProbeState> {
     const status = await this.poller.recentStatus();
     if (this.#runInProgress === undefined) {
-      // `bench/` is the prefix of the keys that the probe writes.
-      this.#probe = new StalenessProbe(this.poller.settings, status, 'bench/', seconds);
+      this.#probe = new StalenessProbe(this.poller.settings, status, KEY_PREFIX, seconds);
       this.#failure = undefined;
       this.#startedAtMs = Date.now();
       this.#runInProgress = this.#probe

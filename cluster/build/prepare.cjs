@@ -9,7 +9,8 @@
 // error.
 
 const [major, minor] = process.versions.node.split('.').map(Number);
-// The range of `engines`. Dependencies need `require` of ES modules, which 21 to 22.11 lack.
+// The range of `engines` in package.json. Dependencies need `require` of ES modules, which Node.js
+// 21 to 22.11 lack.
 if (!((major === 20 && minor >= 19) || (major === 22 && minor >= 12) || major > 22)) {
   console.error(
     `Quorate needs Node.js 20 from 20.19 on, or 22.12 or newer, and this is ${process.version}: install a newer one from https://nodejs.org/.`,
@@ -51,16 +52,17 @@ if (isOlder(SHIPPED_PROTO, PROTO, INSTALLED, __filename)) {
   write(SHIPPED_PROTO, read(PROTO));
 }
 for (const folder of ['src', 'cli', 'cluster', 'test']) removeOrphans(folder);
-// `cluster status` must be quick, and --build needs only the times of the files. It can miss one
-// that was saved during a build, so all other scripts let tsc compare contents.
+// `cluster status` must be quick, so it uses --build, which compares only modification times. That
+// can miss a file that was saved during a build, so all other scripts let tsc compare contents.
 runTool('typescript', 'tsc', script === 'precluster' ? '--build' : '--project', '.');
-// The package's modules have no comments and name no source maps. The next build brings both back.
-// This takes a second pass, because tsc would remove the comments of the declarations too.
+// The package's modules have no comments and name no source maps. Removing the comments takes a
+// second pass, because tsc would remove those of the declarations too. The next build restores the
+// comments and source maps.
 if (isForPackage) {
   const options = ['--removeComments', '--sourceMap', 'false', '--declaration', 'false'];
   runTool('typescript', 'tsc', '--project', '.', ...options);
 }
-// The console's page has the types of a browser, and none of Node.js, so it is checked apart.
+// The console's page has the types of a browser, and none of Node.js, so it is checked separately.
 const consoleFiles = filesIn('cli/ui');
 if (isOlder(BUNDLE, ...consoleFiles)) runTool('typescript', 'tsc', '--project', 'cli/ui/page');
 if (isOlder(BUNDLE, 'dist/.tsbuildinfo', SHIPPED_PROTO, 'package.json', ...consoleFiles)) {
@@ -104,7 +106,7 @@ function generateMessages() {
     .replace('import Long = require("long");\n', '')
     // Encoders only read their input, so callers need not copy readonly arrays.
     .replace(/\?: \(([\w.$]+\[\])\|/g, '?: (readonly $1|');
-  // Comments, from which pbts has made the types, and indentation are most of the file.
+  // Most of the file is indentation and comments, which only pbts needed, so both are removed.
   writeModule(file, read(`${file}.js`).replace(/\/\*[^]*?\*\/\n?|^ *\/\/.*\n|^ +/gm, ''), types);
 }
 

@@ -28,7 +28,8 @@ export async function withStateLock<T>(stateFolder: string, work: () => Promise<
 }
 
 /**
- * The content of the lock file. The start time tells its owner from a process that reuses the id.
+ * The content of the lock file. The start time distinguishes the owner from a later process with
+ * the same id.
  */
 interface Owner {
   readonly pid: number;
@@ -106,7 +107,7 @@ function removeStaleLock(file: string, deadOwner: Owner): void {
 function readOwner(file: string): Owner | undefined {
   const text = readFileIfExists(file);
   if (text === undefined) return undefined;
-  // The file may be empty after a crash of the machine. Its owner is gone then, so this returns one
-  // that matches no process.
+  // The file may be empty after a crash of the machine. Its owner is gone then, so this returns an
+  // owner that matches no process.
   return tryOrUndefined(() => JSON.parse(text) as Owner) ?? { pid: 0, startTime: '' };
 }

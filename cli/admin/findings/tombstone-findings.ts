@@ -12,17 +12,18 @@ import type { Finding } from '../verdict.js';
  * The rule of `kvctl doctor` that reports failed nodes which block garbage collection. Tombstones
  * are dropped only when all replicas of their partition agree.
  *
- * `causes` holds the findings of the other rules. In a finding, `fails` marks a failure, and
- * `because` names the node that is its root cause, if another finding explains it.
+ * A node counts as failed if another rule has found a failure of it that no other node explains.
  */
 export function* checkTombstoneGc(
   status: ClusterStatus,
-  causes: readonly Finding[],
+  otherFindings: readonly Finding[],
 ): Iterable<Finding> {
   const replicaIdSets = listReplicaIdSets(status);
   for (const member of status.nodes) {
     const { id } = member;
-    const isRootCause = causes.some(({ node, fails, because }) => node === id && fails && !because);
+    const isRootCause = otherFindings.some(
+      ({ node, fails, because }) => node === id && fails && !because,
+    );
     if (!isRootCause) continue;
     const coReplicaIds = new Set(replicaIdSets.filter((ids) => ids.includes(id)).flat());
     // A node is blocked if it shares a partition with the failed node, and cannot work with it.

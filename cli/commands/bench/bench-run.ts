@@ -97,28 +97,28 @@ export class BenchRun extends Benchmark<OperationKind> {
     const { inFlight, rate } = this.options;
     const run = (startedAtMs: number) => {
       const operation = this.#chooseOperation();
-      return this.tally.track(operation, startedAtMs, this.#execute(operation));
+      return this.measurements.track(operation, startedAtMs, this.#execute(operation));
     };
-    this.tally.durationMs += await (rate === undefined
+    this.measurements.durationMs += await (rate === undefined
       ? runClosedLoop(run, inFlight, limit)
       : runOpenLoop(run, rate, inFlight, limit));
   }
 
   /** Returns everything measured so far. Throws the first failure if no operation succeeded. */
   result() {
-    const { errors, firstError } = this.tally;
+    const { errors, firstError } = this.measurements;
     const summaries = OPERATIONS.map(
-      (kind) => [kind, this.tally.latenciesOf(kind).summary()] as const,
+      (kind) => [kind, this.measurements.latenciesOf(kind).summary()] as const,
     );
     const operations = sum(summaries.map(([, { count }]) => count));
     if (operations === 0 && firstError !== undefined) throw firstError;
     return {
-      seconds: Math.round(this.tally.durationMs) / 1_000,
+      seconds: Math.round(this.measurements.durationMs) / 1_000,
       operations,
-      perSecond: computeRatePerSecond(operations, this.tally.durationMs),
+      perSecond: computeRatePerSecond(operations, this.measurements.durationMs),
       errors,
       firstError: firstError instanceof Error ? firstError.message : undefined,
-      missing: this.tally.misses,
+      missing: this.measurements.misses,
       latencies: Object.fromEntries(summaries.filter(([, { count }]) => count > 0)),
     };
   }
@@ -139,7 +139,7 @@ export class BenchRun extends Benchmark<OperationKind> {
   }
 
   async #read(key: Uint8Array): Promise<void> {
-    if ((await this.kv.get(key)) === undefined) this.tally.misses++;
+    if ((await this.kv.get(key)) === undefined) this.measurements.misses++;
   }
 
   async #insert(): Promise<void> {
@@ -148,8 +148,7 @@ export class BenchRun extends Benchmark<OperationKind> {
       await this.kv.put(this.#records.key(number), this.#records.nextValue());
     } finally {
       // A failed insert counts as done too. Otherwise no later record would ever be read.
-      // The second argument is an input offset, which only `kvctl import` uses.
-      this.#inserted.markDone(number, 0);
+      this.#inserted.markDone(number, /* endByte */ 0);
     }
   }
 

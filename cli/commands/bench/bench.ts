@@ -239,7 +239,7 @@ async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> 
   const view = { workload: 'cas', inFlight, records, valueBytes, ...result };
   await printView(settings.output, view, `${table}\n${summary}\n`);
   noteErrors(result.errors);
-  // A compare-and-set is lost if it finds another version than it expects.
+  // A compare-and-set loses if it finds another version than it expects.
   if (result.lost > 0) note(`${formatItems(result.lost, 'compare-and-set')} lost`);
 }
 

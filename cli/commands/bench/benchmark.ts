@@ -38,14 +38,14 @@ class Measurements<Kind extends string> {
 }
 
 export abstract class Benchmark<Kind extends string> {
-  protected tally = new Measurements<Kind>();
+  protected measurements = new Measurements<Kind>();
 
-  /** Runs operations until `limit` is reached, and adds their measurements to `tally`. */
+  /** Runs operations until `limit` is reached, and records their latencies and errors. */
   abstract measure(limit: RunLimit): Promise<void>;
 
   /** Runs operations and discards the measurements, so that caches and compiled code are warm. */
   async warmUp(durationMs: number): Promise<void> {
     await this.measure({ operations: Infinity, durationMs });
-    this.tally = new Measurements();
+    this.measurements = new Measurements();
   }
 }

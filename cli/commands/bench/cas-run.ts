@@ -25,13 +25,10 @@ export class CasRun extends Benchmark<CasOperation> {
   readonly #casRecords: BenchRecords;
   /** The last known version of each record in `#casRecords`, by record number. */
   readonly #versions: Version[] = [];
-  /**
-   * A ring buffer of the numbers of the records that have no operation in flight. `#taken` and
-   * `#returned` are its read and write positions.
-   */
+  /** A ring buffer of the numbers of the records that have no operation in flight. */
   readonly #freeRecords: number[];
-  #taken = 0;
-  #returned = 0;
+  #readPosition = 0;
+  #writePosition = 0;
 
   constructor(
     private readonly kv: Kv<Uint8Array>,
@@ -66,8 +63,11 @@ export class CasRun extends Benchmark<CasOperation> {
     const { inFlight } = this.options;
     for (const operation of KINDS) {
       const run = (startedAtMs: number) => this.#runOnFreeRecord(operation, startedAtMs);
-      // Keeps `inFlight` operations running until `limit`, and resolves with the elapsed time.
-      this.tally.latenciesOf(operation).durationMs += await runClosedLoop(run, inFlight, limit);
+      this.measurements.latenciesOf(operation).durationMs += await runClosedLoop(
+        run,
+        inFlight,
+        limit,
+      );
     }
   }
 
@@ -80,8 +80,8 @@ export class CasRun extends Benchmark<CasOperation> {
       Math.round((this.#summarize(a).perSecond / this.#summarize(b).perSecond) * 100) / 100;
     return {
       measures: Object.fromEntries(KINDS.map((kind) => [kind, this.#summarize(kind)])),
-      lost: this.tally.misses,
-      errors: this.tally.errors,
+      lost: this.measurements.misses,
+      errors: this.measurements.errors,
       casOfPuts: ratio('compare-and-set', 'QUORUM put'),
       linearOfQuorumGets: ratio('LINEARIZABLE get', 'QUORUM get'),
     };
@@ -89,9 +89,9 @@ export class CasRun extends Benchmark<CasOperation> {
 
   async #runOnFreeRecord(operation: CasOperation, startedAtMs: number): Promise<void> {
     const { records } = this.options;
-    const number = this.#freeRecords[this.#taken++ % records] as number;
-    await this.tally.track(operation, startedAtMs, this.#execute(operation, number));
-    this.#freeRecords[this.#returned++ % records] = number;
+    const number = this.#freeRecords[this.#readPosition++ % records] as number;
+    await this.measurements.track(operation, startedAtMs, this.#execute(operation, number));
+    this.#freeRecords[this.#writePosition++ % records] = number;
   }
 
   #execute(operation: CasOperation, number: number): Promise<unknown> {
@@ -120,14 +120,15 @@ export class CasRun extends Benchmark<CasOperation> {
     } else {
       // An earlier compare-and-set of this record may have taken effect although it reported an
       // error.
-      this.tally.misses++;
+      this.measurements.misses++;
       if (result.found !== undefined) this.#versions[number] = result.found.version;
     }
   }
 
   #summarize(operation: CasOperation) {
-    const latencies = this.tally.latenciesOf(operation);
-    if (latencies.count === 0 && this.tally.firstError !== undefined) throw this.tally.firstError;
+    const latencies = this.measurements.latenciesOf(operation);
+    if (latencies.count === 0 && this.measurements.firstError !== undefined)
+      throw this.measurements.firstError;
     return {
       ...latencies.summary(),
       perSecond: computeRatePerSecond(latencies.count, latencies.durationMs),

@@ -41,14 +41,17 @@ export class EchoRun extends Benchmark<'echo'> {
   async measure(limit: RunLimit): Promise<void> {
     const run = async (startedAtMs: number) => {
       await this.client.echo(this.bytes);
-      this.tally.latenciesOf('echo').record(performance.now() - startedAtMs);
+      this.measurements.latenciesOf('echo').record(performance.now() - startedAtMs);
     };
-    this.tally.durationMs += await runClosedLoop(run, this.inFlight, limit);
+    this.measurements.durationMs += await runClosedLoop(run, this.inFlight, limit);
   }
 
   result() {
-    const latency = this.tally.latenciesOf('echo').summary();
-    return { perSecond: computeRatePerSecond(latency.count, this.tally.durationMs), latency };
+    const latency = this.measurements.latenciesOf('echo').summary();
+    return {
+      perSecond: computeRatePerSecond(latency.count, this.measurements.durationMs),
+      latency,
+    };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -34,8 +34,8 @@ export function certAddCommand(): KvCommand {
       const { address, validFor } = options;
       const [member] =
         address === undefined ? [] : parseSetting('members', [`${name}=${address}`], '--address');
-      // `loadCaFolder` imports the class `CaFolder` on demand.
-      const folder = (await loadCaFolder()).open(options.in);
+      const CaFolder = await loadCaFolder();
+      const folder = CaFolder.open(options.in);
       await printIssued(command, [await folder.add(name, role, validFor, member)]);
       if (!BUILT_IN_ROLES.has(role)) {
         const builtIn = [...BUILT_IN_ROLES.keys()].join(', ');

@@ -27,7 +27,8 @@ Examples:
     .action(async (names: string[], options: { in: string; nodes?: true }) => {
       if (names.length === 0 && !options.nodes)
         throw usageError('specify the names of identities, --nodes, or both');
-      const folder = (await loadCaFolder()).open(options.in);
+      const CaFolder = await loadCaFolder();
+      const folder = CaFolder.open(options.in);
       const items = names.map((name) => buildClientSecret(folder, name));
       if (options.nodes) items.push(await buildNodesSecret(folder));
       await writeData(`${JSON.stringify({ apiVersion: 'v1', kind: 'List', items })}\n`);

@@ -58,8 +58,8 @@ Example:
 }
 
 /**
- * Repairs the zone's nodes repeatedly until it has caught up or `waitMs` has passed. It shares the
- * polling loop and result type of the stop checks: `yes` means caught up.
+ * Repairs the zone's nodes repeatedly until it has caught up or `waitMs` has passed. The polling
+ * loop and the result type are those of `kvctl cluster ok-to-stop`. Here, `yes` means caught up.
  */
 function catchUp(settings: Settings, zone: string, waitMs: number): Promise<StopCheck> {
   const state = new CatchUpState(zone);

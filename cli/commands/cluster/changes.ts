@@ -16,8 +16,7 @@ export function changesCommand(): KvCommand {
 }
 
 async function showProgress(settings: Settings): Promise<void> {
-  // `true` fetches one report instead of a stream. Its `step` is `none`, `copying` or `switched`.
-  const progress = await new ChangeClient(settings).fetchProgress(true);
+  const progress = await new ChangeClient(settings).fetchProgress(/* once */ true);
   const { step, change, copied, total, waits } = progress;
   const stepText =
     step === 'copying'

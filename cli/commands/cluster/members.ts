@@ -1,5 +1,5 @@
-// `kvctl cluster members` prints the member list as a matrix of gossip states. Each cell is one
-// node's view of another member: alive, suspect or dead.
+// `kvctl cluster members` prints the member list as a matrix of gossip states. Each entry is one
+// node's view of another member: alive, suspected or dead.
 
 import type { GossipStatusReport } from '../../../src/wire/messages/reports.js';
 import { formatDuration } from '../../output/format.js';
@@ -36,8 +36,8 @@ placement.`,
 }
 
 /**
- * Builds a row for each member, with every other node's view of it. `gossip` is undefined if
- * the node `by` did not respond.
+ * Builds a row for each member, with every other node's view of it. `gossip` is undefined if that
+ * other node did not respond.
  */
 export function buildMemberRows(nodes: readonly NodeReport[]) {
   return nodes.map(({ id, address, zone }) => ({

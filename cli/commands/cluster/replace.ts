@@ -8,10 +8,7 @@ import {
   listAbsentMembers,
 } from './run-change.js';
 
-/**
- * Defines `kvctl cluster replace`. `absent` lists down members that the change must not wait for,
- * and --dead adds the replaced node to them.
- */
+/** Defines `kvctl cluster replace`. With --dead, the change does not wait for the old node. */
 export function replaceCommand(): KvCommand {
   return createMemberChangeCommand(
     'replace',

@@ -7,10 +7,7 @@ import {
   runMemberChange,
 } from './run-change.js';
 
-/**
- * Defines `kvctl cluster replication`, which runs as a membership change. `absent` lists down
- * members that the change must not wait for.
- */
+/** Defines `kvctl cluster replication`, which runs as a membership change. */
 export function replicationCommand(): KvCommand {
   return createMemberChangeCommand('replication', 'change the replication factor')
     .argument(

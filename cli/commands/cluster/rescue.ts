@@ -2,10 +2,7 @@ import { listArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { runMemberChange } from './run-change.js';
 
-/**
- * Defines `kvctl cluster rescue`, a forced membership change for a cluster that has lost its
- * majority. `runMemberChange` reads --yes, and without it only does a dry run.
- */
+/** Defines `kvctl cluster rescue`. Without --yes, `runMemberChange` only does a dry run. */
 export function rescueCommand(): KvCommand {
   return new KvCommand(
     'rescue',

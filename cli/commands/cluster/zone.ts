@@ -5,10 +5,7 @@ import {
   runMemberChange,
 } from './run-change.js';
 
-/**
- * Defines `kvctl cluster zone`, which runs as a membership change. `absent` lists down members that
- * the change must not wait for.
- */
+/** Defines `kvctl cluster zone`, which runs as a membership change. */
 export function zoneCommand(): KvCommand {
   return createMemberChangeCommand('zone', 'move a node to another zone')
     .argument('<node>', 'node id')

@@ -56,14 +56,12 @@ Examples:
       }
       process.exitCode = await withKv(settings, async (kv) => {
         const { as: value = defaultHolderName(), ttl: ttlMs, wait: waitMs } = options;
-        // `acquireAndRun` waits for the first callback to win the election, and then runs the
-        // second with the lease. From then on, SIGINT and SIGTERM abort `stopped`.
+        // Once the election is won, SIGINT and SIGTERM abort `stopped`.
         return acquireAndRun(
           kv,
           { what: `leadership of ${name}`, key: `election/${name}` },
           (signal) => kv.election(name, { ttlMs }).campaign(value, { signal, waitMs }),
           async (lease, stopped) => {
-            // The fencing token, which increases with each new leader.
             const { token } = lease;
             const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
             if (commandLine.length > 0)
@@ -83,8 +81,8 @@ async function holdLeadership(lease: HeldLease, stopped: AbortSignal): Promise<n
     await Promise.race([once(stopped, 'abort'), once(lease.signal, 'abort')]);
   if (lease.signal.aborted)
     throw new CommandFailure(EXIT.lost, 'LOST', (lease.signal.reason as Error).message);
-  // `releaseLease` resolves with false if the lease had already been lost.
-  return (await releaseLease(lease)) ? EXIT.ok : EXIT.lost;
+  const wasStillHeld = await releaseLease(lease);
+  return wasStillHeld ? EXIT.ok : EXIT.lost;
 }
 
 /** Prints the current leader and each new one, until SIGINT or SIGTERM arrives. */

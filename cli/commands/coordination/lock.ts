@@ -44,9 +44,6 @@ Examples:
     .run(async (settings, name: string, commandLine: string[], options: LeaseFlags) => {
       process.exitCode = await withKv(settings, (kv) => {
         const { as = defaultHolderName(), ttl: ttlMs, wait: waitMs, grace } = options;
-        // `acquireAndRun` waits for the first callback to acquire the lock, and then runs the
-        // second. `runWhileHeld` starts the child with the extra environment variables, terminates
-        // it if the lease is lost, and resolves with the exit code.
         return acquireAndRun(
           kv,
           { what: `lock ${name}`, key: `lock/${name}` },

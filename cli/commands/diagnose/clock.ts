@@ -1,5 +1,5 @@
-// `kvctl clock` shows each node's wall clock and hybrid logical clock (HLC). A node whose clock is
-// too far off is quarantined, which means that it coordinates no writes.
+// `kvctl clock` shows each node's wall clock and hybrid logical clock (HLC), and which nodes are
+// quarantined.
 
 import { formatVersion } from '../../../src/core/records/version.js';
 import { formatMs } from '../../output/format.js';

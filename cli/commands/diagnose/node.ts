@@ -58,7 +58,6 @@ export function nodeCommand(): KvCommand {
         ['up', formatDuration(status.uptimeMs)],
         ['wall clock', formatIsoTime(status.wallMs)],
         ['HLC', formatVersion(status.hlc)],
-        // The writer id is new at each start. The incarnation changes when the node loses writes.
         ['writer', status.writer],
         ['incarnation', status.incarnation],
         ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],

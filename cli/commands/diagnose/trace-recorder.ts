@@ -49,8 +49,7 @@ export class TraceRecorder implements TraceApi {
     const spanId = randomBytes(8).toString('hex');
     const startedAtMs = performance.now();
     const texts = Object.fromEntries(Object.entries(attributes).map(([key, to]) => [key, `${to}`]));
-    // `texts` and `numbers` are a span's string and numeric attributes. All are stored as strings
-    // here.
+    // Numeric attributes are stored as strings too, so `numbers` stays empty.
     const span = { traceId, spanId, parentId, name, node: 'kvctl', error: '', texts, numbers: {} };
     return {
       spanContext: () => ({ traceId, spanId, traceFlags: SAMPLED_FLAG }),

@@ -5,13 +5,10 @@
  * the prefix has 2 records; when record 2 finishes, it has 4.
  */
 export class AcknowledgedPrefix {
-  /**
-   * The finished records beyond the prefix. It maps a record's index to its end offset in the
-   * input.
-   */
+  /** The end offset in the input of each finished record beyond the prefix, by index. */
   readonly #endOffsetsAhead = new Map<number, number>();
 
-  /** `records` and `byte` are the length of the prefix, in records and in bytes of the input. */
+  /** Takes the initial length of the prefix, in records and in bytes of the input. */
   constructor(
     public records = 0,
     public byte = 0,

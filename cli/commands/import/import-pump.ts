@@ -84,19 +84,19 @@ export class ImportPump {
   ): Promise<void> | undefined {
     if (this.#failure !== undefined) throw this.#failure;
     if (this.#stop.signal.aborted) throw new Error('the import was stopped');
-    const name = toLatin1(key);
+    const latin1Key = toLatin1(key);
     if (
       this.#keysInFlight.size >= this.options.concurrency ||
       (this.#bytesInFlight > 0 && this.#bytesInFlight + value.length > MAX_BYTES_IN_FLIGHT) ||
-      this.#keysInFlight.has(name)
+      this.#keysInFlight.has(latin1Key)
     ) {
       return this.waitForPut();
     }
-    this.#keysInFlight.add(name);
+    this.#keysInFlight.add(latin1Key);
     this.#bytesInFlight += value.length;
     void this.#putUntilDone(index, key, value, expiry)
       .catch((error: unknown) => this.#fail(error, index))
-      .then(() => this.#onPutFinished(name, value.length));
+      .then(() => this.#onPutFinished(latin1Key, value.length));
     return undefined;
   }
 
@@ -164,8 +164,8 @@ export class ImportPump {
     this.options.onRetryingChange(error);
   }
 
-  #onPutFinished(name: string, valueBytes: number): void {
-    this.#keysInFlight.delete(name);
+  #onPutFinished(latin1Key: string, valueBytes: number): void {
+    this.#keysInFlight.delete(latin1Key);
     this.#bytesInFlight -= valueBytes;
     this.#wake?.();
     this.#wake = undefined;

@@ -26,8 +26,6 @@ export async function printCas(
     if (!isJson(format)) return printWritten(format, [written]);
     return printView(format, { key: name, swapped: true, ...rest }, '');
   }
-  // `found` is the key's current entry. The receipt (`--receipt`) lists the replicas that
-  // responded.
   const { found, requestId, receipt } = result;
   const details = { found: found && entryView(found), receipt: receipt && receiptView(receipt) };
   await printView(format, { key: bytesToJson(key), swapped: false, requestId, ...details }, '');

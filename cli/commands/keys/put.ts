@@ -64,7 +64,6 @@ Examples:
       }
       const written = await withKv(settings, (kv) => kv.put(key, value, putOptions));
       await printWritten(settings.output, [writtenView(key, written)]);
-      // The write is shadowed, and has no effect, if the key already has a newer version.
       failIfShadowed([written]);
     });
 }

@@ -110,8 +110,8 @@ export function useLiveQuery<N extends CallName>(
     let needsAnotherCall = false;
     let isDisposed = false;
     const fetchData = async (): Promise<void> => {
-      // The call in flight may return outdated data, so ask for another call after it. When a new
-      // call starts, this clears the request.
+      // A call in flight may return outdated data, so another call must follow it. If no call is in
+      // flight, the flag is cleared.
       needsAnotherCall = isInFlight;
       if (isInFlight || isDisposed || document.hidden) return;
       clearTimeout(timer);

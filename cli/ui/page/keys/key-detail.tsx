@@ -33,7 +33,7 @@ import {
 } from './request.js';
 import { Value } from './value.js';
 
-/** How often to poll while a replica does not respond. Nothing notifies the page when it does. */
+/** How often to poll while a replica does not respond. Nothing tells the page when it is back. */
 const UNKNOWN_COPY_POLL_MS = 1_000;
 const UNKNOWN_PARTITION = -1;
 
@@ -54,8 +54,8 @@ interface Props extends ViewProps {
 }
 
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
-  // The copies are refetched when the fingerprint of the key's partition changes, which it does
-  // whenever a replica's data changes. The first response tells which partition that is.
+  // The copies are refetched when the fingerprint of the key's partition changes, as it does
+  // whenever a replica's data changes. The first response names the partition.
   const [partition, setPartition] = useState(UNKNOWN_PARTITION);
   const fingerprint = cluster.partitions[partition]?.fingerprint;
   const query = useLiveQuery('copies', { key }, { fingerprint, everyMs: refreshDelayMs });

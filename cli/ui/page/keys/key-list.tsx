@@ -14,9 +14,8 @@ const JUST_WRITTEN_MS = 2_000;
 const msUntilRefresh = ({ rows }: KeyPage) => msUntilExpiry(rows);
 
 export function KeyList({ cluster, params }: ViewProps) {
-  // From the URL: `prefix` is the folder, `from` the first key of this page, and `via` the node
-  // that lists the keys. An empty `from` is the first page, and an empty `via` is any node.
-  // `params.key` is the selected key, and `new` and `draft` belong to the form for a new key.
+  // `RouteParams` describes the parameters. An empty `from` is the first page, and an empty `via`
+  // lets any node list the keys.
   const { prefix = '', from = '', via = '' } = params;
   // A partition's fingerprint changes with its data, so any write reloads the list.
   const fingerprint = cluster.partitions.map((each) => each.fingerprint).join();
