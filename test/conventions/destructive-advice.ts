@@ -18,7 +18,7 @@ const roles = (name: string) => ['features/advice/roles.slow', name] as const;
 const ACCEPT_LOSS = ['system/integration/repair.slow', 'accepts the loss'] as const;
 const FULL_DISK = ['system/disk/full-disk', 'are freed by deletes'] as const;
 const DEAD_LETTER = ['features/apps/queue-faults', 'is moved away and reported'] as const;
-const WIPE = ['system/integration/cluster.slow', 'the wipe that a refused layout advises'] as const;
+const WIPE = ['system/integration/cluster.slow', 'the wipe that it advises'] as const;
 const SHRINK = folders('the steps that shrink a cluster');
 const LOAD = roles('role load is said to replace all roles');
 
@@ -88,7 +88,10 @@ export const ADVICE: readonly Advice[] = [
     words: /kvctl cluster (?:rescue|remove|replace)|with --absent \$|add --yes/,
     tests: {
       'cli/commands/cluster/run-change.ts': folders('without an absent node'),
-      'cli/commands/cluster/cell-preview.ts': ['system/long/cells', 'cells that were added'],
+      'cli/commands/cluster/cell-preview.ts': [
+        'system/long/cells',
+        'added cells survive a downgrade',
+      ],
       'cli/admin/findings/cell-findings.ts': [
         'features/fault-tolerance/cells',
         'makes the cells whole',

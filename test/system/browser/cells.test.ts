@@ -1,3 +1,6 @@
+// `script` runs the local cluster's command line (`npm run cluster`), and `succeed` also requires
+// exit code 0. `shows` waits until a section of the console's page contains a text.
+
 import { afterAll, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { kvctl, kvctlOk } from '../../support/kvctl.js';
@@ -7,12 +10,13 @@ import { launchBrowser, openPage, runConsole, shows } from './browser.js';
 afterAll(cleanUp);
 
 test(
-  'the console and kvctl follow a local cluster with key groups through the life of a cell',
+  'the console and kvctl show key groups, and a cell that is added, shrunk, refilled and removed',
   { timeout: 600_000 },
   async () => {
     const port = await freeBasePort(6);
     const options = { endpoints: [`127.0.0.1:${port}`] };
     const up = ['up', '--base-port', `${port}`];
+    // Four nodes do not divide into cells of three, and the flags cannot be added later.
     expect((await script(...up, '--cells', '--nodes', '4')).code).toBe(2);
     await succeed(...up, '--nodes', '1');
     for (const flag of ['--cells', '--key-groups'])
@@ -26,6 +30,7 @@ test(
       JSON.parse(await kvctlOk('cluster placement --key user/{42}/cart -o json', options)),
     ).toMatchObject({ group: '42', cell: expect.stringMatching(/^cell:/) });
     expect(await kvctlOk('cluster placement -o table', options)).toMatch(/PARTITIONS +CELL/);
+    // Placement is deterministic, and gives 134 of the 256 partitions to the first cell.
     expect(await kvctlOk('cluster placement -o raw', options)).toContain('\t134\t0\tcell:1');
 
     await using browser = await launchBrowser();

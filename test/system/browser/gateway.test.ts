@@ -11,6 +11,7 @@ test('an EventSource resumes by itself after the gateway is stopped or killed', 
   await using browser = await launchBrowser();
   const flags = ['--port', String(await freePorts(1))];
   const page = await browser.newPage();
+  // The distinct events that the page has received, each as its type and its value.
   const seen = () => page.evaluate<string[]>('[...seen]');
 
   await using first = await Gateway.start(cluster.endpoints, flags);

@@ -1,3 +1,6 @@
+// Drives the console of a three-node local cluster in a real browser. `shows` waits until a section
+// of the page contains a text, and `press` clicks a button.
+
 import type { Browser, Page } from 'playwright-core';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
 import type { KeyCopiesView } from '../../../cli/ui/api.js';
@@ -76,7 +79,7 @@ test('keys, values and failed requests are shown as text, also markup and bytes'
   expect(await page.locator('main img, main script').count()).toBe(0);
 });
 
-test('JSON that an edit has broken is saved only after a question', async () => {
+test('JSON that an edit has broken is saved only after a confirmation', async () => {
   await store('edited', '{"a":1}');
   await tab.go('keys?key=edited');
   await shows(page, 'Value', '"a"');
@@ -89,7 +92,7 @@ test('JSON that an edit has broken is saved only after a question', async () => 
   await shows(page, 'Value', '{"a":1,}');
 });
 
-test('JSON is indented without a change of its numbers, and 1 MiB is saved whole', async () => {
+test('JSON is indented without changing its numbers, and a value of 1 MiB is saved whole', async () => {
   await store('json', '{"id":12345678901234567890,"a,b":[]}');
   await tab.go('keys?key=json');
   await shows(page, 'Value', '"id"');
@@ -106,7 +109,7 @@ test('JSON is indented without a change of its numbers, and 1 MiB is saved whole
   expect((await stored('large')) === large).toBe(true);
 });
 
-test('the list follows writes of others, and has pages', async () => {
+test('the list of keys shows the writes of other clients, page by page', async () => {
   await tab.go('keys?prefix=page/');
   await shows(page, 'Keys', 'No keys here');
   await kv.putMany(Array.from({ length: 60 }, (_, at) => [`page/k${100 + at}`, Buffer.from('x')]));
@@ -118,7 +121,7 @@ test('the list follows writes of others, and has pages', async () => {
   await link('k100').waitFor();
 });
 
-test('a key is made by keyboard, never overwritten unseen, and deleted only after a question', async () => {
+test('a key can be created by keyboard, and needs a confirmation to be overwritten after a conflict or deleted', async () => {
   await tab.go('keys');
   await link('New key').press('Enter');
   await page.getByLabel('Value to save').waitFor();
@@ -146,7 +149,7 @@ test('a key is made by keyboard, never overwritten unseen, and deleted only afte
   expect(await stored('note')).toBe('(absent)');
 });
 
-test('the question before a delete is on the screen only while it can be answered', async () => {
+test('the confirmation of a delete is never visible after it has been closed', async () => {
   await store('asked', 'kept');
   await tab.go('keys?prefix=asked');
   await link('asked').click();
@@ -160,7 +163,7 @@ test('the question before a delete is on the screen only while it can be answere
   expect(await page.evaluate('wasShownClosed')).toBe(false);
 });
 
-test('a request is traced over all nodes, the log is filtered, and the probe reports', async () => {
+test('the console traces a request over all nodes, filters the log, and measures consistency', async () => {
   await tab.go('requests?tab=trace&level=ALL');
   await press(page, 'Put');
   await press(page, 'Send and trace');
@@ -176,7 +179,7 @@ test('a request is traced over all nodes, the log is filtered, and the probe rep
   await shows(page, 'Results by level', 'Measured at');
 });
 
-test('a hidden page asks nothing, and goes on when it is shown', async () => {
+test('a hidden page sends no requests, and resumes when it is shown', async () => {
   const hide = (is: boolean) =>
     page.evaluate(`Object.defineProperty(document, 'hidden', { value: ${is}, configurable: true });
       document.dispatchEvent(new Event('visibilitychange'));`);
@@ -193,7 +196,7 @@ test('a hidden page asks nothing, and goes on when it is shown', async () => {
   expect(await page.evaluate('calls')).toBeGreaterThan(0);
 });
 
-test('a key whose replicas are late is not called absent, and is asked for again', async () => {
+test('a key whose replicas have not responded is not shown as absent, and is requested again', async () => {
   await store('late', 'in time');
   let first = 'unknown';
   await page.route('**/api/copies', async (route) => {
@@ -214,7 +217,7 @@ test('a key whose replicas are late is not called absent, and is asked for again
   await shows(page, 'Value', 'in time');
 });
 
-test('the first minute: replicas differ, QUORUM fails on the minority, the higher version wins', async () => {
+test('in the guided tour, replicas differ, QUORUM fails on the minority, and the higher version wins', async () => {
   await shows(page, 'Partitions', '256 equal');
   await press(page, 'Cut n3 off');
   await shows(page, 'Nodes', /n3.*cut off/);
@@ -240,7 +243,7 @@ test('the first minute: replicas differ, QUORUM fails on the minority, the highe
   expect(await page.getByRole('button', { name: 'Show the map' }).count()).toBe(0);
 });
 
-test('a node is loaded, skewed, delayed, paused, killed and started again', async () => {
+test('the console can add load, and skew, delay, pause, kill and start a node', async () => {
   await page.getByLabel('Light load').click();
   await shows(page, 'Requests/s', /^Requests\/s[1-9]/);
   await page.getByLabel('Light load').click();

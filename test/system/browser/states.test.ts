@@ -1,3 +1,5 @@
+// What the console shows when it lacks a permission, its token or its cluster.
+
 import { once } from 'node:events';
 import { createServer, request } from 'node:http';
 import type { AddressInfo } from 'node:net';
@@ -22,7 +24,7 @@ afterAll(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-async function consoleAs(role: string, ...flags: string[]) {
+async function startConsoleAs(role: string, ...flags: string[]) {
   const identity = cluster.write(role, await cluster.ca.identity(role, `a-${role}`));
   return runConsole(
     KVCTL,
@@ -35,8 +37,8 @@ async function consoleAs(role: string, ...flags: string[]) {
   );
 }
 
-test('a role sees what it may, and is told what it may not', async () => {
-  await using served = await consoleAs('orders');
+test('a custom role sees the pages that it is allowed, and an explanation on the others', async () => {
+  await using served = await startConsoleAs('orders');
   await using tab = await openPage(browser, served.address);
   await shows(tab.page, 'Partitions', '256 equal');
   await shows(tab.page, 'Fault tolerance', /QUORUM, LINEARIZABLE\s*any\s*100 %\s*0 %\s*0 %/);
@@ -50,7 +52,7 @@ test('a role sees what it may, and is told what it may not', async () => {
 });
 
 test('behind a proxy that rewrites Host, the page says why it refuses and what to do', async () => {
-  await using served = await consoleAs('admin');
+  await using served = await startConsoleAs('admin');
   const { host, origin, hash } = new URL(served.address);
   const proxy = createServer((asked, answer) => {
     const options = { method: asked.method, path: asked.url, headers: { ...asked.headers, host } };
@@ -68,7 +70,7 @@ test('behind a proxy that rewrites Host, the page says why it refuses and what t
 });
 
 test('a read-only page offers no change', async () => {
-  await using served = await consoleAs('admin', '--read-only');
+  await using served = await startConsoleAs('admin', '--read-only');
   await using tab = await openPage(browser, served.address);
   await tab.go('keys?key=any');
   await tab.page.getByText('This key does not exist').waitFor();
@@ -78,7 +80,7 @@ test('a read-only page offers no change', async () => {
 });
 
 test('a page needs the token, drops it from the address, keeps it against a wrong one, and says when the console ends', async () => {
-  await using served = await consoleAs('admin');
+  await using served = await startConsoleAs('admin');
   await using tab = await openPage(browser, new URL(served.address).origin);
   await tab.page.getByText('This page needs an access token').waitFor();
   await tab.page.goto(served.address);
@@ -93,9 +95,9 @@ test('a page needs the token, drops it from the address, keeps it against a wron
   await tab.page.getByText('What you see below is out of date').waitFor();
 });
 
-test('a page recovers by itself when nodes come, go and come again', async () => {
+test('a page recovers by itself when the node starts, stops and starts again', async () => {
   await cluster.node().stop();
-  await using served = await consoleAs('admin');
+  await using served = await startConsoleAs('admin');
   await using tab = await openPage(browser, served.address);
   await tab.page.getByText('No response from the cluster').waitFor();
   await cluster.node().start();

@@ -1,3 +1,6 @@
+// Runs real nodes on disks that fail on command (see faulty-disk.ts). LevelDB appends writes to a
+// `.log` file, later moves them into `.ldb` tables, and lists its tables in a manifest.
+
 import { randomBytes } from 'node:crypto';
 import { readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
@@ -12,8 +15,11 @@ import { createStream } from '../../sim/world/seed.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const { EIO, EMFILE } = constants.errno;
+/** A page in the middle of a table. Any page of its data blocks would do. */
+const BAD_PAGE = 100;
 const MB = 1_000_000;
 
+/** Stores `count` random values of `bytes` bytes on all replicas, 20 at a time. */
 async function fill(
   kv: Kv<Uint8Array>,
   prefix: string,
@@ -21,11 +27,11 @@ async function fill(
   bytes: number,
 ): Promise<void> {
   for (let from = 0; from < count; from += 20) {
-    const some = Array.from(
+    const batch = Array.from(
       { length: Math.min(20, count - from) },
       (_, i) => `${prefix}${from + i}`,
     );
-    await Promise.all(some.map((key) => kv.put(key, randomBytes(bytes), { consistency: 'ALL' })));
+    await Promise.all(batch.map((key) => kv.put(key, randomBytes(bytes), { consistency: 'ALL' })));
   }
 }
 
@@ -33,7 +39,7 @@ test.each([
   ['open-once', EMFILE],
   ['open', EIO],
 ] as const)(
-  'a start at which LevelDB cannot open its log (%s) loses nothing',
+  'a node loses nothing if LevelDB cannot open its log at startup (fault: %s)',
   async (kind, value) => {
     await using cluster = await startOnFaultyDisks(1);
     const node = cluster.node();
@@ -42,6 +48,7 @@ test.each([
     await fill(kv, 'key/', 200, 10);
     await node.stop();
     disk.set({ kind, files: '.log', value });
+    // A lasting fault ends the node, whereas it overcomes a single failure by itself.
     if (kind === 'open') {
       node.launch();
       expect(await node.ended()).toBe(1);
@@ -72,7 +79,7 @@ test('a single node loses nothing in power failures right after it has begun a l
   }
 });
 
-test('a node whose manifest could not be written takes writes again, with all its data', async () => {
+test('a node whose manifest could not be written accepts writes again, with all its data', async () => {
   await using cluster = await startOnFaultyDisks(1);
   const node = cluster.node();
   const [disk] = cluster.disks;
@@ -107,13 +114,14 @@ test('a sync that fails while space is being freed does not end the node, and th
   expect(disk.hasStruck).toBe(true);
   await eventually(
     'the space is back',
+    // 30 to 39 MB remain, which is the half that was not deleted.
     () => /"disk.freed".*"after":3\d{7}\b/.test(node.log),
     120_000,
   );
   expect(await kv.count('large/')).toBe(30);
 });
 
-test('a sector that cannot be read is named, and costs a node only the records on it', async () => {
+test('a node logs a sector that it cannot read, and loses only the records on that sector', async () => {
   await using cluster = await startOnFaultyDisks(3);
   const node = cluster.node();
   const [disk] = cluster.disks;
@@ -122,14 +130,17 @@ test('a sector that cannot be read is named, and costs a node only the records o
   await cluster.restart([node]);
   const table = disk.files('.ldb').at(-1) ?? '';
   await node.stop();
-  disk.loseSector(table, 100);
+  disk.loseSector(table, BAD_PAGE);
   await cluster.restart([node]);
   expect(node.log).toMatch(new RegExp(`table ${table}: its block at byte \\d+ cannot be read`));
-  await eventually('it names them', () => node.log.includes('record.unreadable'));
+  await eventually('the node logs the lost records', () => node.log.includes('record.unreadable'));
   expect(await kv.count('key/')).toBe(1_000);
 });
 
-/** Starts nodes of which the first has an old and a new table of all keys, and a bad sector in the new one. */
+/**
+ * Starts a cluster whose first node has two tables with all keys: one with old values, and one with
+ * current values and a bad sector.
+ */
 async function startWithBadSector(size: number) {
   const cluster = await startOnFaultyDisks(size);
   const keys = Array.from({ length: 300 }, (_, i) => `key/${1_000 + i}`);
@@ -144,11 +155,14 @@ async function startWithBadSector(size: number) {
     await cluster.restart([cluster.node()]);
   }
   const [disk] = cluster.disks;
-  disk.loseSector(disk.files('.ldb').at(-1) ?? '', 100);
+  disk.loseSector(disk.files('.ldb').at(-1) ?? '', BAD_PAGE);
   return Object.assign(cluster, { keys, values });
 }
 
-/** Reads each key from the first node alone, and returns how many reads failed. The others must be right. */
+/**
+ * Reads each key from the first node alone, and returns how many reads failed. Every other read
+ * must return the current value.
+ */
 function countFailedGets(cluster: Awaited<ReturnType<typeof startWithBadSector>>): Promise<number> {
   return cluster.node().ask(async (client) => {
     const reads = await Promise.allSettled(
@@ -165,26 +179,28 @@ function countFailedGets(cluster: Awaited<ReturnType<typeof startWithBadSector>>
 }
 
 test.each(['get', 'scan', 'reverse scan', 'create'] as const)(
-  'a %s that meets a bad sector takes it neither for an absent key nor for an old value',
+  'a %s that meets a bad sector neither treats the key as absent nor returns an old value',
   async (kind) => {
     await using cluster = await startWithBadSector(1);
     const node = cluster.node();
     await using kv = await connectTo(cluster);
-    const hasty = kv.with({ timeoutMs: 3_000 });
+    const impatient = kv.with({ timeoutMs: 3_000 });
     if (kind === 'get') expect(await countFailedGets(cluster)).toBeGreaterThan(0);
     else if (kind === 'create') {
       const created = cluster.keys.map((key) =>
-        hasty.cas(key, { expect: 'absent' }, randomBytes(1)).then(
+        impatient.cas(key, { expect: 'absent' }, randomBytes(1)).then(
           ({ swapped }) => swapped,
           () => false,
         ),
       );
       expect(await Promise.all(created)).not.toContain(true);
     } else
-      await expect(all(hasty.scan({ prefix: 'key/', reverse: kind !== 'scan' }))).rejects.toThrow(
-        KvError,
-      );
-    await eventually('it has dropped the block', () => node.log.includes('record.unreadable'));
+      await expect(
+        all(impatient.scan({ prefix: 'key/', reverse: kind !== 'scan' })),
+      ).rejects.toThrow(KvError);
+    await eventually('the node has dropped the block', () =>
+      node.log.includes('record.unreadable'),
+    );
     await untilReady([node]);
     expect(node.hasExited).toBe(false);
     // A page lies in one block or in two, and each block holds one record.
@@ -195,28 +211,32 @@ test.each(['get', 'scan', 'reverse scan', 'create'] as const)(
 test('the records on a sector that fails under a running node are repaired from its peers', async () => {
   await using cluster = await startWithBadSector(3);
   const [node, ...peers] = cluster.nodes as [NodeProcess, ...NodeProcess[]];
-  // Otherwise they might answer in its place.
+  // Otherwise the peers might respond in place of the damaged node.
   await Promise.all(peers.map((peer) => peer.stop()));
   expect(await countFailedGets(cluster)).toBeGreaterThan(0);
   await cluster.restart(peers);
-  await eventually('it has repaired them', () => node.log.includes('record.repaired'), 150_000);
+  await eventually(
+    'the node has repaired the records',
+    () => node.log.includes('record.repaired'),
+    150_000,
+  );
   await Promise.all(peers.map((peer) => peer.stop()));
   expect(await countFailedGets(cluster)).toBe(0);
 });
 
-test('a bad sector that only a compaction reads is found, and writes go on', async () => {
+test('a bad sector that only a compaction reads is found, and writes continue', async () => {
   await using cluster = await startWithBadSector(1);
   await using kv = await connectTo(cluster);
   for (let i = 0; !cluster.node().log.includes('disk.damaged'); i++)
     await kv.put(`other/${i}`, randomBytes(MB));
-  await eventually('it has dropped the block', () =>
+  await eventually('the node has dropped the block', () =>
     cluster.node().log.includes('record.unreadable'),
   );
   await kv.put('after', randomBytes(1));
   expect(await countFailedGets(cluster)).toBeOneOf([1, 2]);
 });
 
-test('a running node that reads a hidden record refuses it, until it has mended its table', async () => {
+test('if a damaged key hides its newest record, a running node returns no older value, and corrects its table', async () => {
   await using cluster = await startOnFaultyDisks(1);
   const node = cluster.node();
   const [disk] = cluster.disks;
@@ -224,7 +244,8 @@ test('a running node that reads a hidden record refuses it, until it has mended 
   const key = 'key/with-a-name-of-its-own';
   const values = [randomBytes(2_000), randomBytes(2_000)];
   for (const value of values) {
-    // It ends the block before the key, which a start reads into LevelDB's cache.
+    // The filler ends the preceding block. A start reads that block into LevelDB's cache, so the
+    // key must not be in it.
     await kv.put('filler', randomBytes(10_000));
     await kv.put(key, value);
     await kv.put('later', randomBytes(10_000));
@@ -232,22 +253,24 @@ test('a running node that reads a hidden record refuses it, until it has mended 
     // A restart turns the logs into tables.
     await cluster.restart();
   }
-  // A scan ends after the walk that fills the index has begun, and a store this small is one step of it.
+  // Wait until the node has built its key index. A scan ends after that work has begun, and a store
+  // this small takes only one step.
   await kv.count('other/');
   const table = join(disk.folder, disk.files('.ldb').at(-1) ?? '');
   const bytes = readFileSync(table);
+  // Change one letter of the stored key, so that the table seems to lack the key.
   bytes.write('O', bytes.indexOf('own\u0001'));
   writeFileSync(table, bytes, { flag: 'r+' });
-  // The read is refused, unless a retry of it finds the table mended.
+  // The read is refused, unless a retry finds the table already corrected.
   const read = await kv.get(key, { consistency: 'ONE', timeoutMs: 2_000 }).catch(() => values[1]);
   expect(Buffer.from(read ?? [])).toEqual(values[1]);
-  await eventually('it has mended', () => node.log.includes('disk.corrected'));
+  await eventually('the node has corrected the table', () => node.log.includes('disk.corrected'));
   await untilReady([node]);
   expect(await kv.get('filler')).toHaveLength(10_000);
   expect(Buffer.from((await kv.get(key)) ?? [])).toEqual(values[1]);
 });
 
-test('if all replicas have lost their manifests at once, a trusted node takes its files back and keeps the rest', async () => {
+test('if all replicas have lost their manifests at once, a trusted node takes its files back and keeps its records', async () => {
   await using cluster = await startOnFaultyDisks(2);
   const node = cluster.node();
   await using kv = await connectTo(cluster);
@@ -267,7 +290,7 @@ test('if all replicas have lost their manifests at once, a trusted node takes it
   expect(await kv.count('key/', { consistency: 'ONE' })).toBe(500);
 });
 
-test('a node without space for a second store keeps its damaged files, and is rebuilt once there is some', async () => {
+test('a node without space for a second store keeps its damaged files, and is rebuilt once there is space', async () => {
   await using cluster = await startOnFaultyDisks(2);
   const [node, [disk]] = [cluster.node(), cluster.disks];
   await using kv = await connectTo(cluster);

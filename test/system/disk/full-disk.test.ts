@@ -1,3 +1,5 @@
+// Runs real nodes on disks whose capacity the test sets (see faulty-disk.ts).
+
 import { randomBytes } from 'node:crypto';
 import { statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,7 +11,11 @@ import { untilState } from '../../support/readiness.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
-const FULL = { code: 'DISK_FULL', outcome: 'none', message: expect.stringContaining('disk') };
+const DISK_FULL_ERROR = {
+  code: 'DISK_FULL',
+  outcome: 'none',
+  message: expect.stringContaining('disk'),
+};
 
 function failureOf(write: Promise<unknown>): Promise<unknown> {
   return write.then(
@@ -23,11 +29,12 @@ async function untilWritable(kv: Kv<Uint8Array>): Promise<void> {
   await eventually('a put succeeds', async () => !(await failureOf(put())), 120_000);
 }
 
-test('full disks refuse new data without effect, serve reads over a restart, and are freed by deletes', async () => {
+test('full disks refuse new data without effect, serve reads after a restart, and are freed by deletes', async () => {
   await using cluster = await startOnFaultyDisks(3, (disk) =>
     disk.set({ kind: 'capacity', value: 60 * MIB }),
   );
   await using kv = await connectTo(cluster);
+  // Fill the disks with values of 0.25 MiB. After 64 of them (16 MiB), doctor must already warn.
   let stored = 0;
   let warning = '';
   while (!(await failureOf(kv.put(`key/${stored}`, randomBytes(MIB / 4))))) {
@@ -35,17 +42,20 @@ test('full disks refuse new data without effect, serve reads over a restart, and
     warning = (await kvctl('doctor', { endpoints: cluster.endpoints })).stdout;
   }
   expect(warning).toMatch(/The disk of n1 has only .* free\. It stops accepting new data at/);
+  // More than 20 MiB, a third of the disk, were usable.
   expect(stored / 4).toBeGreaterThan(20);
   // A disk that is exactly at the limit may count as writable again after the next measurement.
   for (const disk of cluster.disks) disk.set({ kind: 'capacity', value: 59 * MIB });
   await untilState(cluster.nodes, 'read-only');
 
   const value = randomBytes(10);
-  expect(await failureOf(kv.put('new', value))).toMatchObject(FULL);
+  expect(await failureOf(kv.put('new', value))).toMatchObject(DISK_FULL_ERROR);
   expect(await failureOf(kv.put('new', value, { consistency: 'LINEARIZABLE' }))).toMatchObject(
-    FULL,
+    DISK_FULL_ERROR,
   );
-  expect(await failureOf(kv.atomic(['a', 'b'], () => [value, value]))).toMatchObject(FULL);
+  expect(await failureOf(kv.atomic(['a', 'b'], () => [value, value]))).toMatchObject(
+    DISK_FULL_ERROR,
+  );
   for (const node of cluster.nodes) expect(node.log).not.toContain('disk.failed');
 
   await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
@@ -53,6 +63,7 @@ test('full disks refuse new data without effect, serve reads over a restart, and
     node.log = '';
     node.launch();
   }
+
   await eventually('all have started', () =>
     cluster.nodes.every(({ log }) => log.includes('node.started')),
   );
@@ -69,10 +80,11 @@ test('a disk that another program has filled serves reads over a restart, and is
   const [disk] = cluster.disks;
   await using kv = await connectTo(cluster);
   for (let i = 0; i < 28; i++) await kv.put(`key/${i}`, randomBytes(MIB));
+  // The ballast is a file with which a node reserves space to open its store on a full disk.
   const sizeOf = (name: string) =>
     statSync(join(disk.folder, name), { throwIfNoEntry: false })?.size ?? 0;
   await eventually(
-    'the ballast covers the log',
+    'the ballast is larger than the log',
     () => sizeOf('ballast') > sizeOf(disk.files('.log')[0] ?? ''),
   );
   await cluster.node().stop();
@@ -83,7 +95,7 @@ test('a disk that another program has filled serves reads over a restart, and is
   expect(await kv.count('key/')).toBe(28);
   const refused = await failureOf(kv.put('new', randomBytes(10)));
   expect(refused).toBeInstanceOf(KvError);
-  expect(refused).toMatchObject(FULL);
+  expect(refused).toMatchObject(DISK_FULL_ERROR);
   await kv.atomic(['key/0', 'key/1'], () => [undefined, undefined]);
   expect(await kv.count('key/')).toBe(26);
   await kv.deletePrefix('key/');

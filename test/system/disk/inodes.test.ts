@@ -1,3 +1,5 @@
+// Runs a real node on a small tmpfs, and uses up its inodes with empty files.
+
 import { spawn, spawnSync } from 'node:child_process';
 import { randomBytes, randomUUID } from 'node:crypto';
 import { once } from 'node:events';
@@ -16,42 +18,48 @@ const MESSAGE = 'the disk has no free inodes';
 async function createWithInodes(inodes: number) {
   const cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
   const mount = `mount -t tmpfs -o size=512m,nr_inodes=${inodes} none ${cluster.folder}`;
-  const keeper = spawn('unshare', ['-Urm', 'sh', '-c', `${mount} && echo && exec cat`]);
+  const namespaceHolder = spawn('unshare', ['-Urm', 'sh', '-c', `${mount} && echo && exec cat`]);
   onTestFinished(async () => {
-    keeper.kill();
+    namespaceHolder.kill();
     await cluster[Symbol.asyncDispose]();
   });
-  await once(keeper.stdout, 'data');
+  await once(namespaceHolder.stdout, 'data');
   const node = cluster.node();
-  node.script = `exec nsenter -t ${keeper.pid} -U -m --preserve-credentials "$@"`;
-  const filler = join(`/proc/${keeper.pid}/root`, cluster.folder, 'filler');
-  const leaveFree = (count: number): void => {
+  node.script = `exec nsenter -t ${namespaceHolder.pid} -U -m --preserve-credentials "$@"`;
+  const filler = join(`/proc/${namespaceHolder.pid}/root`, cluster.folder, 'filler');
+  const leaveFreeInodes = (count: number): void => {
     mkdirSync(filler, { recursive: true });
     while (statfsSync(filler).ffree > count) writeFileSync(join(filler, randomUUID()), '');
   };
   const doctor = async () =>
     (await startKvctl('doctor --timeout 30s', { endpoints: cluster.endpoints }).ended).stdout;
-  return { cluster, node, doctor, leaveFree, freeAll: () => rmSync(filler, { recursive: true }) };
+  return {
+    cluster,
+    node,
+    doctor,
+    leaveFreeInodes,
+    freeAll: () => rmSync(filler, { recursive: true }),
+  };
 }
 
-describe.skipIf(!canMount)('inodes', () => {
-  test('doctor warns before they run out; then the node says so, reads, and recovers', async () => {
-    const { cluster, node, doctor, leaveFree, freeAll } = await createWithInodes(1_000);
+describe.skipIf(!canMount)('a node on a file system with a limit on inodes', () => {
+  test('gets a warning from doctor, reports when none is left, keeps serving reads, and recovers', async () => {
+    const { cluster, node, doctor, leaveFreeInodes, freeAll } = await createWithInodes(1_000);
     await cluster.launch();
     const put = () => node.ask((client) => client.put(KEY, VALUE)).then(() => 'stored', String);
-    leaveFree(50);
+    leaveFreeInodes(50);
     expect(await doctor()).toMatch(/has only \d+ of 1,000 inodes free/);
     expect(await put()).toBe('stored');
 
-    leaveFree(0);
-    await eventually('it needs a new file', async () => (await put()) !== 'stored');
+    leaveFreeInodes(0);
+    await eventually('the node needs a new file', async () => (await put()) !== 'stored');
     expect(await put()).toContain(MESSAGE);
-    await eventually('it logs the cause', () => node.log.includes(MESSAGE));
+    await eventually('the node logs the cause', () => node.log.includes(MESSAGE));
 
-    // These are too few to open the store, so the node must not close it.
+    // Two inodes are too few to reopen the store, so the node must not close it.
     node.signal('SIGSTOP');
     freeAll();
-    leaveFree(2);
+    leaveFreeInodes(2);
     node.signal('SIGCONT');
     const diagnosis = await doctor();
     expect(diagnosis).toMatch(/no free inodes.*\n.*df -i/);
@@ -59,14 +67,14 @@ describe.skipIf(!canMount)('inodes', () => {
     expect(await node.ask((client) => client.get(KEY))).toMatchObject({ found: true });
 
     freeAll();
-    await eventually('it writes again', async () => (await put()) === 'stored');
+    await eventually('the node writes again', async () => (await put()) === 'stored');
     expect(await doctor()).not.toContain('inodes');
   });
 
-  test('a start without them says so, and loses nothing', async () => {
-    const { cluster, node, leaveFree, freeAll } = await createWithInodes(1_000);
+  test('says why it cannot start without free inodes, and loses nothing', async () => {
+    const { cluster, node, leaveFreeInodes, freeAll } = await createWithInodes(1_000);
     const failToStart = async (free: number): Promise<void> => {
-      leaveFree(free);
+      leaveFreeInodes(free);
       node.log = '';
       node.launch();
       expect(await node.ended()).toBe(1);
@@ -82,7 +90,7 @@ describe.skipIf(!canMount)('inodes', () => {
     expect(await node.ask((client) => client.get(KEY))).toMatchObject({ found: true });
   });
 
-  test('a disk that does not count them gets no warning', async () => {
+  test('gets no warning if the limit is 0, which means none', async () => {
     const { cluster, node, doctor } = await createWithInodes(0);
     await cluster.launch();
     expect((await node.status()).load?.resources.diskInodes).toBe(0);

@@ -1,3 +1,5 @@
+// Tests the code paths that a node uses only when its store is large compared with its memory.
+
 import { randomBytes } from 'node:crypto';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,12 +11,15 @@ import { eventually } from '../../support/eventually.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const VALUE = randomBytes(200_000);
-const PLAN = planMemory(MIN_MEMORY_BYTES);
-/** Creates the thread pool before the node can size it, as Node.js 20 does. */
-const AGENT = `data:text/javascript,${encodeURIComponent('import { stat } from "node:fs/promises"; delete process.execve; await stat(".");')}`;
+const MEMORY_PLAN = planMemory(MIN_MEMORY_BYTES);
 /**
- * Enough to be checked only after the start, and to be read with iterators. That takes 8 write
- * buffers of compacted data, and up to 14 more may be waiting for compaction.
+ * A preloaded module that starts the thread pool, with its default of 4 threads, before the node
+ * can size it. Node.js 20 does the same.
+ */
+const EARLY_POOL_MODULE = `data:text/javascript,${encodeURIComponent('import { stat } from "node:fs/promises"; delete process.execve; await stat(".");')}`;
+/**
+ * So many keys that the node checks its tables only after it has started, and reads with iterators.
+ * That takes 8 write buffers of compacted data, and up to 14 more may be waiting for compaction.
  */
 const KEYS = Array.from({ length: 2_400 }, (_, i) => `key/${1_000 + i}`);
 
@@ -26,8 +31,8 @@ async function startWithLargeStore() {
 }
 
 test.for([
-  { threads: PLAN.threads, options: '' },
-  { threads: 4, options: `--import=${AGENT}` },
+  { threads: MEMORY_PLAN.threads, options: '' },
+  { threads: 4, options: `--import=${EARLY_POOL_MODULE}` },
 ])(
   'with $threads threads, writes are acknowledged while reads wait for the disk',
   async ({ threads, options }, { skip, onTestFinished }) => {
@@ -35,7 +40,7 @@ test.for([
     skip(options === '' && Number.parseInt(process.versions.node) < 24);
     vi.stubEnv('NODE_OPTIONS', options);
     onTestFinished(() => void vi.unstubAllEnvs());
-    const readThreads = maxReads({ ...PLAN, threads }, VALUE.length);
+    const readThreads = maxReads({ ...MEMORY_PLAN, threads }, VALUE.length);
     await using cluster = await startWithLargeStore();
     const [disk] = cluster.disks;
     await using reader = await connectTo(cluster);
@@ -51,7 +56,7 @@ test.for([
   },
 );
 
-test('the check after a start covers the tables, and finds damage that no read would notice', async () => {
+test('the check of the tables after a start finds damage that no read would notice', async () => {
   await using cluster = await startWithLargeStore();
   const node = cluster.node();
   const [{ folder }] = cluster.disks;
@@ -62,10 +67,14 @@ test('the check after a start covers the tables, and finds damage that no read w
   const number = Math.min(...(await readLiveFiles(folder)).tables.keys());
   const table = join(folder, formatFileName(number, 'ldb'));
   const bytes = readFileSync(table);
-  // The CRC of the index block, just before the footer.
+  // Flip a bit in the CRC of the index block, which ends just before the footer of 48 bytes.
   bytes.writeUInt8(bytes.readUInt8(bytes.length - 49) ^ 1, bytes.length - 49);
   writeFileSync(table, bytes, { flag: 'r+' });
   node.launch();
-  await eventually('it has mended the table', () => node.log.includes('disk.corrected'), 120_000);
+  await eventually(
+    'the node has corrected the table',
+    () => node.log.includes('disk.corrected'),
+    120_000,
+  );
   expect(node.log).toContain('the node is restarting to recover');
 });

@@ -6,7 +6,7 @@ import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
 
-test('a removal whose data does not fit warns beforehand, and then names the full node', async () => {
+test('if the data of a removed node does not fit on the other, kvctl warns beforehand, and then names the full node', async () => {
   await using cluster = await startOnFaultyDisks(2, (disk) =>
     disk.set({ kind: 'capacity', value: 40 * MIB }),
   );
@@ -15,6 +15,7 @@ test('a removal whose data does not fit warns beforehand, and then names the ful
   await eventually('keys have one replica', async () => (await run('replication 1')).code === 0);
   expect((await run('remove n2 --dry-run')).stderr).not.toContain('will probably be full');
   await using kv = await connectTo(cluster);
+  // 24 MiB in all. Each disk has room for its half, but not for all of it.
   for (let key = 0; key < 384; key++) await kv.put(`key/${key}`, randomBytes(MIB / 16));
 
   const dryRun = await run('remove n2 --dry-run');

@@ -1,3 +1,5 @@
+// Runs the real HAProxy and nginx in front of three nodes, with the settings from the manual.
+
 import { describe, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { settingsOnPage, startHaproxy, startNginx } from './balancers.js';
@@ -9,26 +11,30 @@ import { Network } from './network.js';
 import type { Program } from './program.js';
 
 const ENDPOINT = 'balancer:7101';
-const GRPC = settingsOnPage('grpc_pass');
+const NGINX_GRPC_SETTINGS = settingsOnPage('grpc_pass');
 
-/** Three nodes, and a desk that reaches nothing but the balancer. */
-async function behind(network: Network, start: (host: Host) => Promise<Program>, tls = false) {
+/** Starts three nodes, a balancer, and a client's host that reaches nothing but the balancer. */
+async function startBehindBalancer(
+  network: Network,
+  start: (host: Host) => Promise<Program>,
+  tls = false,
+) {
   const nodes = await addNodes(network);
   const identity = tls ? await issueIdentities(nodes, network.folder) : '';
   for (const node of nodes) node.start();
-  const [balancer, desk] = [await network.add('balancer'), await network.add('desk')];
+  const [balancer, clientHost] = [await network.add('balancer'), await network.add('desk')];
   await network.cut(
-    desk,
+    clientHost,
     nodes.map(({ host }) => host),
   );
   for (const node of nodes) await node.ready();
   const program = await start(balancer);
   const connect = (options?: ClientOptions) =>
-    Client.start(desk, ENDPOINT, { identity, ...options });
-  return { nodes, desk, program, connect };
+    Client.start(clientHost, ENDPOINT, { identity, ...options });
+  return { nodes, clientHost, program, connect };
 }
 
-describe('with the settings of the page on networks', () => {
+describe('with the settings of networks.md', () => {
   test.each([
     ['haproxy', (network: Network, host: Host) => startHaproxy(network, host), true],
     [
@@ -36,33 +42,41 @@ describe('with the settings of the page on networks', () => {
       (network: Network, host: Host) => startNginx(network, host, settingsOnPage('proxy_pass')),
       true,
     ],
-    ['nginx for gRPC', (network: Network, host: Host) => startNginx(network, host, GRPC), false],
+    [
+      'nginx for gRPC',
+      (network: Network, host: Host) => startNginx(network, host, NGINX_GRPC_SETTINGS),
+      false,
+    ],
   ])(
     'no request through %s fails when its node is cut off, freezes or dies',
     async (_, start, tls) => {
       await using network = await Network.create();
-      const { nodes, connect } = await behind(network, (host) => start(network, host), tls);
+      const { nodes, connect } = await startBehindBalancer(
+        network,
+        (host) => start(network, host),
+        tls,
+      );
       // Some megabytes pass in each phase.
       const client = await connect({ valueBytes: 200_000 });
-      const itsNode = async (): Promise<HostedNode> => {
+      const linkedNode = async (): Promise<HostedNode> => {
         const linked = await client.linked();
         return nodes.find(({ id }) => linked.includes(id)) as HostedNode;
       };
       expect(await client.failures()).toEqual([]);
 
-      const cutOff = await itsNode();
-      const mend = await network.cut(
+      const cutOff = await linkedNode();
+      const heal = await network.cut(
         cutOff.host,
         nodes.map(({ host }) => host),
       );
       expect(await client.failures()).toEqual([]);
-      await mend();
+      await heal();
       await eventually(
-        'it has both peers',
+        'the node is connected to both peers',
         async () => (await cutOff.metric('quorate_peer_connected')) === 2,
       );
 
-      const frozen = await itsNode();
+      const frozen = await linkedNode();
       frozen.program?.signal('SIGSTOP');
       expect(await client.failures()).toEqual([]);
       await frozen.stop();
@@ -71,12 +85,14 @@ describe('with the settings of the page on networks', () => {
   );
 });
 
-test('one reachable node is enough for the tools', async () => {
+test('kvctl and the console show all nodes although they can reach only one', async () => {
   await using network = await Network.create();
   const tunnel = 'listen tunnel\n bind :7101\n server n1 n1:7101\n';
-  const { desk } = await behind(network, (host) => startHaproxy(network, host, tunnel));
+  const { clientHost } = await startBehindBalancer(network, (host) =>
+    startHaproxy(network, host, tunnel),
+  );
   const run = (words: string) =>
-    desk.startKvctl(...words.split(' '), '--endpoints', ENDPOINT, '-o', 'json');
+    clientHost.startKvctl(...words.split(' '), '--endpoints', ENDPOINT, '-o', 'json');
   const json = async (words: string): Promise<unknown> => JSON.parse(await run(words).result());
   const serving = ['n1', 'n2', 'n3'].map((id) => ({ id, state: 'serving' }));
   await json('put k v --consistency ALL');
@@ -89,29 +105,33 @@ test('one reachable node is enough for the tools', async () => {
   });
   expect(await troublesIn(run('doctor'))).toEqual([]);
 
-  const { stdout } = await desk
+  const { stdout } = await clientHost
     .startKvctl('ui', '--port', '8000', '--endpoints', ENDPOINT)
     .says('token=');
   const token = /token=(\S+)/.exec(stdout)?.[1];
-  const state = await desk.sh(
+  const state = await clientHost.sh(
     `curl -s -H 'authorization: Bearer ${token}' -d '{}' 127.0.0.1:8000/api/cluster`,
   );
   expect(JSON.parse(state)).toMatchObject({ nodes: serving });
-  // As a proxy sends it that has a name of its own.
-  expect(await desk.sh(`curl -s -H 'host: console.example' 127.0.0.1:8000/`)).toContain(
+  // A proxy with a name of its own sends that name as the Host.
+  expect(await clientHost.sh(`curl -s -H 'host: console.example' 127.0.0.1:8000/`)).toContain(
     'console.example',
   );
 });
 
-test('messages name nginx and what it did', async () => {
+test('if nginx rejects a request or has no node, the error names nginx and the cause', async () => {
   await using network = await Network.create();
-  const limited = GRPC.replace(/client_max_body_size .*/, '');
-  const { nodes, desk } = await behind(network, (host) => startNginx(network, host, limited));
+  const limited = NGINX_GRPC_SETTINGS.replace(/client_max_body_size .*/, '');
+  const { nodes, clientHost } = await startBehindBalancer(network, (host) =>
+    startNginx(network, host, limited),
+  );
   const large = `head -c 1048576 /dev/zero | tr '\\0' x`;
-  const put = desk.startKvctl('put', 'k', '--endpoints', ENDPOINT);
-  await expect(put.result(await desk.sh(large))).rejects.toThrow(/nginx.*client_max_body_size/s);
+  const put = clientHost.startKvctl('put', 'k', '--endpoints', ENDPOINT);
+  await expect(put.result(await clientHost.sh(large))).rejects.toThrow(
+    /nginx.*client_max_body_size/s,
+  );
 
   for (const node of nodes) await node.stop();
-  const get = desk.startKvctl('get', 'k', '--endpoints', ENDPOINT);
+  const get = clientHost.startKvctl('get', 'k', '--endpoints', ENDPOINT);
   await expect(get.result()).rejects.toThrow(/nginx.* 502/);
 });

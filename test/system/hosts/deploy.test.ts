@@ -17,14 +17,15 @@ import {
 import { Network } from './network.js';
 import type { Program } from './program.js';
 
-// No container engine runs here. So each test does what one would do with the shipped file.
+// These tests need no container engine. Each reads a shipped deployment file, and starts the nodes
+// in Linux namespaces with the users, mounts and commands that an engine would give them.
 
 const IMAGE = readImage();
-const PAGE = shipped('README.md');
+const DEPLOY_README = shipped('README.md');
 
-/** The words on the page that follow `before` on their line. */
+/** Returns the words that follow `before` on its line of the deployment README. */
 function wordsAfter(before: string): string[] {
-  return (PAGE.split(before)[1]?.split('\n')[0] ?? '').trim().split(' ');
+  return (DEPLOY_README.split(before)[1]?.split('\n')[0] ?? '').trim().split(' ');
 }
 
 function succeeds(container: Container, command: readonly string[]): () => Promise<boolean> {
@@ -34,7 +35,8 @@ function succeeds(container: Container, command: readonly string[]): () => Promi
 test('the nodes of compose.yml become healthy, and serve through their mapped ports', async () => {
   await using network = await Network.create();
   const containers: Container[] = [];
-  const mappings = ['defaults\n timeout connect 5s\n timeout client 1m\n timeout server 1m'];
+  // HAProxy stands in for the port mapping of the engine.
+  const portMappings = ['defaults\n timeout connect 5s\n timeout client 1m\n timeout server 1m'];
   for (const [name, service] of readComposeNodes()) {
     const host = await network.add(name);
     const folder = folderOf(network, name, IMAGE.uid, IMAGE.uid, 0o755);
@@ -48,20 +50,20 @@ test('the nodes of compose.yml become healthy, and serve through their mapped po
     container.start([...IMAGE.entrypoint, ...service.command]);
     containers.push(container);
     const [address, outer, inner] = service.ports[0].split(':');
-    mappings.push(
+    portMappings.push(
       `listen ${name}\n bind ${address}:${outer}\n server it ${host.address}:${inner}\n`,
     );
   }
   expect(containers).toHaveLength(3);
   for (const each of containers)
-    await eventually('it is healthy', succeeds(each, IMAGE.healthCheck));
+    await eventually('the container is healthy', succeeds(each, IMAGE.healthCheck));
   const doctor = containers[0]?.start([...wordsAfter(' exec n1 '), '-o', 'json']) as Program;
   expect(await troublesIn(doctor)).toEqual([]);
 
-  // The names of the services mean nothing outside.
+  // A host outside the Compose network cannot resolve the names of the services.
   const outside = await network.add('outside');
   network.setResolver(outside, 'nameserver 127.0.0.1');
-  await startHaproxy(network, outside, mappings.join('\n'));
+  await startHaproxy(network, outside, portMappings.join('\n'));
   const client = await Client.start(outside, '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103');
   await client.isLinkedTo('n1', 'n2', 'n3');
   expect(await client.failures()).toEqual([]);
@@ -70,12 +72,12 @@ test('the nodes of compose.yml become healthy, and serve through their mapped po
 });
 
 /** Connects as gRPC in other languages does, which checks the name in the certificate. */
-const CHECKS_NAME = `
+const CONNECT_AND_VERIFY_NAME = `
   const [address, file] = process.argv.slice(1), [host, port] = address.split(':');
   const pem = require('fs').readFileSync(file);
   const socket = require('tls').connect({ host, port, ca: pem, cert: pem, key: pem }, () => socket.destroy());`;
 
-test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another namespace', async () => {
+test('the pods of kubernetes.yml run on IPv6 alone, survive new addresses, and serve another namespace', async () => {
   await using network = await Network.create(6);
   const { metadata, spec } = readStatefulSet(shipped('kubernetes.yml'));
   const template = spec.template.spec;
@@ -90,7 +92,7 @@ test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another name
   network.setResolver(other, ...resolverIn('other'));
   await other.sh(`
     cd ${network.folder}; NS=shop; kvctl() { ${process.execPath} ${KVCTL} "$@"; }
-    ${PAGE.match(/^(?:S=|kvctl cert init).*/gm)?.join('\n')}`);
+    ${DEPLOY_README.match(/^(?:S=|kvctl cert init).*/gm)?.join('\n')}`);
   const admin = join(network.folder, 'prod/admin.pem');
 
   const pods: Container[] = [];
@@ -113,7 +115,7 @@ test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another name
     domain,
     pods.map(({ host }) => host),
   );
-  const passesProbes = async ({ host }: Container, program: Program): Promise<void> => {
+  const untilProbesPass = async ({ host }: Container, program: Program): Promise<void> => {
     for (const url of probeUrls(template, `[${host.address}]`)) {
       await other.untilHttpOk(url).catch((cause: unknown) => {
         throw new Error(program.output, { cause });
@@ -122,20 +124,20 @@ test('the pods of kubernetes.yml run on IPv6 alone, move, and serve another name
   };
   const serve = [...IMAGE.entrypoint, ...IMAGE.arguments];
   const running = pods.map((pod) => pod.start(serve));
-  for (const [index, pod] of pods.entries()) await passesProbes(pod, running[index] as Program);
+  for (const [index, pod] of pods.entries()) await untilProbesPass(pod, running[index] as Program);
   const doctor = pods[0]?.start([...wordsAfter(' exec sts/quorate -- '), '-o', 'json']) as Program;
   expect(await troublesIn(doctor)).toEqual([]);
   expect(doctor.stderr + running[0]?.output).not.toContain('other users');
 
-  const [ofPod = '', ofService = ''] = [...PAGE.matchAll(/`(\S+\.svc:\d+)`/g)].map(([, address]) =>
-    address?.replace('$NS', 'shop'),
-  );
-  await other.start([process.execPath, '-e', CHECKS_NAME, ofPod, admin]).result();
-  const client = await Client.start(other, ofService, { identity: admin });
+  const [podAddress = '', serviceAddress = ''] = [
+    ...DEPLOY_README.matchAll(/`(\S+\.svc:\d+)`/g),
+  ].map(([, address]) => address?.replace('$NS', 'shop'));
+  await other.start([process.execPath, '-e', CONNECT_AND_VERIFY_NAME, podAddress, admin]).result();
+  const client = await Client.start(other, serviceAddress, { identity: admin });
   for (const [index, pod] of pods.entries()) {
     expect(await running[index]?.stop('SIGTERM')).toBe(0);
     await network.move(pod.host);
-    await passesProbes(pod, pod.start(serve));
+    await untilProbesPass(pod, pod.start(serve));
     await client.isLinkedTo('quorate-0', 'quorate-1', 'quorate-2');
   }
   expect(await client.failures()).toEqual([]);

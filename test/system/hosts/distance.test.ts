@@ -5,23 +5,23 @@ import { startNodes } from './cluster.js';
 import { troublesIn } from './doctor.js';
 import { Network } from './network.js';
 
-test('in three regions doctor finds nothing, and a far node soon has the writes that it missed', async () => {
+test('across three regions, a distant node soon gets the writes that it missed, and doctor finds no problem', async () => {
   await using network = await Network.create();
   const [n1, n2, n3] = await startNodes(network);
-  const desk = await network.add('desk');
+  const clientHost = await network.add('desk');
   await n3.stop('SIGTERM');
   const lines = Array.from({ length: 10_000 }, (_, i) => `{"key":"i${i}","value":"x"}\n`);
-  await desk.startKvctl('import', '-', '--endpoints', n1.endpoint).result(lines.join(''));
-  await network.delay(n2.host, 60, [n1.host, desk]);
+  await clientHost.startKvctl('import', '-', '--endpoints', n1.endpoint).result(lines.join(''));
+  await network.delay(n2.host, 60, [n1.host, clientHost]);
   await network.delay(n3.host, 120);
-  const client = await Client.start(desk, n1.endpoint, { pauseMs: 20 });
+  const client = await Client.start(clientHost, n1.endpoint, { pauseMs: 20 });
   n3.start();
   await n3.ready();
-  const owed = async () =>
+  const pendingHints = async () =>
     (await n1.metric('quorate_hints_owed')) + (await n2.metric('quorate_hints_owed'));
-  // A flow that takes the distance for overload needs a minute.
-  await eventually('the hints are delivered', async () => (await owed()) === 0, 20_000);
+  // If hint delivery mistook the long round trips for overload, it would need a minute.
+  await eventually('the hints are delivered', async () => (await pendingHints()) === 0, 20_000);
   expect(await client.failures()).toEqual([]);
-  const doctor = desk.startKvctl('doctor', '--endpoints', n1.endpoint, '-o', 'json');
+  const doctor = clientHost.startKvctl('doctor', '--endpoints', n1.endpoint, '-o', 'json');
   expect(await troublesIn(doctor, { checksLatency: true })).toEqual([]);
 });

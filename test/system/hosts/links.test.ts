@@ -1,3 +1,5 @@
+// How clients and nodes open, keep and close their connections on a real network with faults.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -12,7 +14,7 @@ const SDK = builtUrl('src/index.js');
 const AT_ONCE_MS = 3_000;
 
 /** Runs lines of a program with the SDK, and waits for its exit, which must follow at once. */
-async function exitsAfter(host: Host, lines: string): Promise<string> {
+async function expectPromptExit(host: Host, lines: string): Promise<string> {
   const text = `import { connect } from '${SDK}'; ${lines}; console.log('the end');`;
   const program = await host
     .start([process.execPath, '--input-type=module', '-e', text])
@@ -21,42 +23,44 @@ async function exitsAfter(host: Host, lines: string): Promise<string> {
   return program.result();
 }
 
-test('a node that is down is dialled with backoff, and no longer once it is back', async () => {
+test('a node that is down is dialed with backoff, and the dialing stops once it is back', async () => {
   await using network = await Network.create();
   const [n1, n2, n3] = await startNodes(network);
-  const desk = await network.add('desk');
-  const client = await Client.start(desk, n1.endpoint);
+  const clientHost = await network.add('desk');
+  const client = await Client.start(clientHost, n1.endpoint);
   await client.isLinkedTo('n1', 'n2', 'n3');
-  const callers = [n1.host, n2.host, desk];
+  const callers = [n1.host, n2.host, clientHost];
   const dialsWithin = async (ms: number): Promise<number[]> => {
     const before = callers.map(({ connections }) => connections.dialled);
     await sleep(ms);
     return callers.map(({ connections }, at) => connections.dialled - (before[at] as number));
   };
   await n3.stop();
+  // Let the backoff grow first.
   await dialsWithin(5_000);
   expect(Math.max(...(await dialsWithin(10_000)))).toBeLessThan(25);
   await eventually('no socket is left over', () => callers.every(({ sockets }) => sockets <= 4));
   n3.start();
   await n3.ready();
   await client.isLinkedTo('n1', 'n2', 'n3');
+  // Two connections with each peer, one in each direction, and one from the client.
   await eventually('all have their links', () => n3.host.sockets === 5);
   expect(Math.max(...(await dialsWithin(5_000)))).toBeLessThanOrEqual(1);
   expect(await client.failures()).toEqual([]);
 });
 
-test('a program exits at once, although an address drops its packets', async () => {
+test('a program exits at once although it is still dialing a node that drops its packets', async () => {
   await using network = await Network.create();
   const [n1, , n3] = await startNodes(network);
-  const desk = await network.add('desk');
-  await network.cut(desk, [n3.host]);
-  const uses = `const kv = await connect('${n1.endpoint}'); await kv.put('a', 'b'); await kv.close()`;
-  const fails = `await connect({ endpoints: 'n3:7101', timeoutMs: 500 }).catch((e) => console.log(e.code))`;
-  await exitsAfter(desk, uses);
-  expect(await exitsAfter(desk, fails)).toContain('UNAVAILABLE');
+  const clientHost = await network.add('desk');
+  await network.cut(clientHost, [n3.host]);
+  const usesCluster = `const kv = await connect('${n1.endpoint}'); await kv.put('a', 'b'); await kv.close()`;
+  const failsToConnect = `await connect({ endpoints: 'n3:7101', timeoutMs: 500 }).catch((e) => console.log(e.code))`;
+  await expectPromptExit(clientHost, usesCluster);
+  expect(await expectPromptExit(clientHost, failsToConnect)).toContain('UNAVAILABLE');
 });
 
-test('a client of one name for all nodes keeps a link to each, while they restart at new addresses', async () => {
+test('a client that knows one DNS name for all nodes keeps a link to each while they restart at new addresses', async () => {
   await using network = await Network.create();
   const nodes = await startNodes(network);
   const client = await Client.start(await network.add('desk'), 'nodes:7101');
@@ -73,13 +77,13 @@ test('a client of one name for all nodes keeps a link to each, while they restar
 test('no request fails when a NAT forgets the connections of a client, running or frozen, or of a node', async () => {
   await using network = await Network.create();
   const [n1] = await startNodes(network);
-  const desk = await network.add('desk');
-  const client = await Client.start(desk, n1.endpoint, { timeoutMs: AT_ONCE_MS });
+  const clientHost = await network.add('desk');
+  const client = await Client.start(clientHost, n1.endpoint, { timeoutMs: AT_ONCE_MS });
   await client.isLinkedTo('n1', 'n2', 'n3');
-  await network.forgetConnections(desk);
+  await network.forgetConnections(clientHost);
   expect(await client.failures()).toEqual([]);
   client.program.signal('SIGSTOP');
-  await network.forgetConnections(desk);
+  await network.forgetConnections(clientHost);
   client.program.signal('SIGCONT');
   expect(await client.failures()).toEqual([]);
   await network.forgetConnections(n1.host);

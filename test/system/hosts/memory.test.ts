@@ -1,3 +1,5 @@
+// Runs real nodes in control groups that limit their memory, as a container does.
+
 import { spawnSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { expect, test } from 'vitest';
@@ -12,15 +14,15 @@ import { ControlGroup } from './control-group.js';
 
 const MIB = 1024 * 1024;
 const MEMORY_MIB = 192;
-/** The largest value that a node can be set to take. */
+/** The largest value that a node can be configured to accept. */
 const VALUE = randomBytes(2 * MIB);
-const KEYS = 60;
-/** Values that are asked for or sent at once. Together they exceed a container. */
+const KEY_COUNT = 60;
+/** How many values are read or written at once. Together they exceed the memory of a container. */
 const BURST = 200;
 /** Long enough that the speed of the machine decides nothing. */
 const TIMEOUT = { timeoutMs: 60_000 };
 
-const keyOf = (i: number) => `large/${i % KEYS}`;
+const keyOf = (i: number) => `large/${i % KEY_COUNT}`;
 const isValue = (value: Uint8Array | undefined) => value !== undefined && VALUE.equals(value);
 
 function times<T>(count: number, make: (i: number) => T | Promise<T>): Promise<T[]> {
@@ -41,11 +43,12 @@ test.runIf('execve' in process)('the heap may grow as large as the container', a
   await cluster.ready();
   expect((await cluster.node().status()).load?.resources).toMatchObject({
     memorySettingBytes: 256 * MIB,
+    // The old generation, plus three semi-spaces of 4 MiB.
     heapLimitBytes: (512 + 3 * 4) * MIB,
   });
 });
 
-test('in a container of twice its memory, no node is killed by the largest values', async () => {
+test('no node is killed by bursts of the largest values if its container has twice its --memory', async () => {
   using group1 = new ControlGroup(2 * MEMORY_MIB * MIB);
   using group2 = new ControlGroup(2 * MEMORY_MIB * MIB);
   using group3 = new ControlGroup(2 * MEMORY_MIB * MIB);
@@ -58,7 +61,7 @@ test('in a container of twice its memory, no node is killed by the largest value
     for (const [i, node] of cluster.nodes.entries()) node.launch(groups[i]?.script);
     await cluster.ready();
   };
-  const survives = async (what: string, load: () => Promise<unknown>): Promise<void> => {
+  const expectNoKillDuring = async (what: string, load: () => Promise<unknown>): Promise<void> => {
     await load().finally(() => {
       expect(
         groups.map(({ kills }) => kills),
@@ -73,43 +76,48 @@ test('in a container of twice its memory, no node is killed by the largest value
   using _ = { [Symbol.dispose]: () => unary.close() };
   await using kv = await open();
 
-  await survives('puts over many connections', () =>
-    times(KEYS / 3, async (client) => {
+  await expectNoKillDuring('puts over many connections', () =>
+    times(KEY_COUNT / 3, async (client) => {
       await using own = await open();
       await times(3, (i) => own.put(keyOf(3 * client + i), VALUE));
     }),
   );
   await restart();
-  await survives('gets over many connections, after a start', () =>
+  await expectNoKillDuring('gets over many connections, after a start', () =>
     times(BURST / 20, async (client) => {
       await using own = await open();
       const gets = times(20, async (i) => isValue(await own.get(keyOf(20 * client + i))));
       expect(await gets).not.toContain(false);
     }),
   );
-  await survives('unary gets', () =>
+  await expectNoKillDuring('unary gets', () =>
     times(BURST, async (i) => void (await unary.get(Buffer.from(keyOf(i))))),
   );
-  await survives('scans', () =>
+  await expectNoKillDuring('scans', () =>
     times(20, async (i) => {
       for await (const { value } of kv.scan({ gte: keyOf(i), limit: 2 }))
         expect(isValue(value)).toBe(true);
     }),
   );
-  await survives('watches', () =>
+  await expectNoKillDuring('watches', () =>
     times(10, async () => {
       let seen = 0;
       for await (const change of kv.watch({ prefix: 'large/', from: 'everything' }))
         if (change.type === 'put' && isValue(change.value) && ++seen === 2) break;
     }),
   );
-  await survives('unary puts, of which the last may wait beyond their deadline', async () => {
-    using connection = new RawConnection(n1);
-    const put = asMessage(v1.PutRequest.encode({ key: Buffer.from('put'), value: VALUE }).finish());
-    const call = () => connection.call(KV_SERVICE.put.path, { 'grpc-timeout': '15S' }).end(put);
-    expect(await times(BURST, () => statusOf(call()))).toContain(0);
-  });
-  await survives('clients that stop reading or sending', async () => {
+  await expectNoKillDuring(
+    'unary puts, of which the last may wait beyond their deadline',
+    async () => {
+      using connection = new RawConnection(n1);
+      const put = asMessage(
+        v1.PutRequest.encode({ key: Buffer.from('put'), value: VALUE }).finish(),
+      );
+      const call = () => connection.call(KV_SERVICE.put.path, { 'grpc-timeout': '15S' }).end(put);
+      expect(await times(BURST, () => statusOf(call()))).toContain(0);
+    },
+  );
+  await expectNoKillDuring('clients that stop reading or sending', async () => {
     const call = (kind: v1.CallKind, i: number) => ({
       kind,
       id: i + 1,
@@ -117,13 +125,16 @@ test('in a container of twice its memory, no node is killed by the largest value
       ...TIMEOUT,
     });
     const gets = frameOf(...(await times(4, (i) => call(v1.CallKind.CALL_GET, i))));
+    // The last byte is missing, so the node keeps waiting for the rest.
     const put = frameOf({ ...call(v1.CallKind.CALL_PUT, 0), record: VALUE }).subarray(0, -1);
-    const stalled = await times(BURST, () => new RawConnection(n1));
-    for (const [i, connection] of stalled.entries()) connection.channel(i % 2 ? gets : put);
-    const evicted = () => stalled.filter(({ session }) => session.destroyed).length;
+    const blockedClients = await times(BURST, () => new RawConnection(n1));
+    for (const [i, connection] of blockedClients.entries()) connection.channel(i % 2 ? gets : put);
+    const evicted = () => blockedClients.filter(({ session }) => session.destroyed).length;
     await eventually('most are evicted', () => group1.kills > 0 || evicted() > BURST / 2);
     expect(isValue(await kv.get(keyOf(0)))).toBe(true);
-    for (const { session } of stalled) session.destroy();
+    for (const { session } of blockedClients) session.destroy();
   });
-  await survives('deletePrefix', async () => expect(await kv.deletePrefix('large/')).toBe(KEYS));
+  await expectNoKillDuring('deletePrefix', async () =>
+    expect(await kv.deletePrefix('large/')).toBe(KEY_COUNT),
+  );
 });

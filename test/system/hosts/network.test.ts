@@ -3,9 +3,10 @@ import { eventually } from '../../support/eventually.js';
 import type { Host } from './host.js';
 import { Network } from './network.js';
 
-// The other tests of this folder prove nothing unless the faults are real.
+// Tests the test network itself: the other tests of this folder prove nothing unless its faults
+// work.
 
-/** Answers each datagram and each piece of a stream with itself, and prints the datagrams. */
+/** An echo server for UDP and TCP on port 7. It also prints each datagram. */
 const ECHO = `
   const udp = require('dgram').createSocket('udp6').bind(7);
   udp.on('message', (text, from) => udp.send(text, from.port, from.address, () => console.log(\`\${text}\`)));
@@ -38,31 +39,31 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
     expect(await echoOf('moved', 'tcp')).toBe('moved\n');
   });
 
-  test('a cut in one direction lets the other pass', async () => {
-    const mend = await network.deafen(a, [b]);
+  test('a cut in one direction lets packets pass in the other', async () => {
+    const heal = await network.deafen(a, [b]);
     expect(await echoOf('one-way', 'udp', 0.5)).toBe('');
     await echo.says('one-way');
-    await mend();
-    expect(await echoOf('mended')).toBe('mended\n');
+    await heal();
+    expect(await echoOf('healed')).toBe('healed\n');
   });
 
-  test('loss takes some packets and leaves others', async () => {
-    const mend = await network.lose(b, 50);
+  test('a loss of 50% drops some packets and delivers others', async () => {
+    const heal = await network.lose(b, 50);
     await bash('exec 3>/dev/udp/b/7; for i in {1..100}; do echo lossy >&3; done').result();
-    await mend();
+    await heal();
     expect(await echoOf('last')).toBe('last\n');
     await echo.says('last');
     expect(echo.stdout.match(/lossy/g)?.length).toSatisfy((count) => count > 10 && count < 90);
   });
 
   test('a delay lengthens the round trip', async () => {
-    const mend = await network.delay(b, 120);
+    const heal = await network.delay(b, 120);
     const connect = `curl -s -m 30 -o /dev/null -w '%{time_connect}' http://b:7 || true`;
     expect(Number(await a.sh(connect))).toBeGreaterThanOrEqual(0.12);
-    await mend();
+    await heal();
   });
 
-  test('a forgotten connection stays open and silent, and a new one works', async () => {
+  test('a connection that a NAT has forgotten stays open but carries nothing, and a new one works', async () => {
     const { dialled } = a.connections;
     const pipe = "process.stdin.pipe(require('net').connect(7, 'b')).pipe(process.stdout)";
     const old = a.start([process.execPath, '-e', pipe]);

@@ -1,3 +1,7 @@
+// Debian maps a machine's own name to 127.0.1.1. A node that listens on that name is then
+// unreachable from other machines. The two remedies are to listen on an IP address, or to correct
+// /etc/hosts.
+
 import { writeFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { addNodes, PORT } from './cluster.js';
@@ -10,7 +14,7 @@ const WARNING = 'node.loopback-only';
 const doctor = (host: Host, { endpoint }: { endpoint: string }) =>
   host.startKvctl('doctor', '--endpoints', endpoint, '--timeout', '20s', '-o', 'json');
 
-test("with Debian's /etc/hosts, nodes and doctor name the cause, and both remedies work", async () => {
+test("if a node's name maps to a loopback address, the node and doctor say so, and both remedies work", async () => {
   await using network = await Network.create();
   const nodes = await addNodes(network);
   const [n1, n2, n3] = nodes;
@@ -43,7 +47,7 @@ test("with Debian's /etc/hosts, nodes and doctor name the cause, and both remedi
     await expect.poll(() => troublesIn(doctor(host, byIp)), { timeout: 60_000 }).toEqual([]);
   for (const node of nodes) expect(node.program?.output).not.toContain(WARNING);
 
-  // The line can return to a formed cluster, for example through cloud-init.
+  // The wrong line can come back after the cluster has formed, for example through cloud-init.
   await n3.stop('SIGTERM');
   writeFileSync(`${n3.folder}.hosts`, '127.0.1.1 n3\n');
   await n3.start().says(WARNING);

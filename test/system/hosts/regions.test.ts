@@ -1,24 +1,28 @@
+// Six nodes in two regions, with a real delay between the regions. `startLoad` returns a function
+// that stops the load and returns its results.
+
 import { expect, test } from 'vitest';
 import { Network } from './network.js';
 import { ROUND_TRIP_MS, TwoRegions } from './regions.js';
 
-const STEADY = { consistency: 'LOCAL_QUORUM', pauseMs: 50 } as const;
+const STEADY_LOAD = { consistency: 'LOCAL_QUORUM', pauseMs: 50 } as const;
 
 test('no local request fails during a rolling restart or a cut link, and the regions converge', async () => {
   await using network = await Network.create();
   const cluster = await TwoRegions.start(network);
   const { east, west } = cluster;
   const loads = [
-    await east.startLoad(STEADY),
-    await west.startLoad(STEADY),
-    await east.startLoad({ ...STEADY, consistency: 'LOCAL_ONE' }),
+    await east.startLoad(STEADY_LOAD),
+    await west.startLoad(STEADY_LOAD),
+    await east.startLoad({ ...STEADY_LOAD, consistency: 'LOCAL_ONE' }),
   ];
 
   // A request that needed the other region could never be faster than the link.
   const { put, get, scan } = await east.runLoad('LOCAL_QUORUM', 30);
   for (const timesMs of [put, get, scan]) expect(Math.min(...timesMs)).toBeLessThan(ROUND_TRIP_MS);
   expect(Math.min(...(await east.runLoad('QUORUM', 3)).put)).toBeGreaterThan(ROUND_TRIP_MS);
-  let written = 33;
+  // The two loads above wrote one key per round.
+  let written = 30 + 3;
 
   for (const node of cluster.nodes) {
     await node.stop('SIGTERM');
@@ -27,7 +31,7 @@ test('no local request fails during a rolling restart or a cut link, and the reg
     await cluster.untilConnected();
   }
 
-  const mend = await cluster.cut();
+  const heal = await cluster.cut();
   await cluster.untilConnected(2);
   for (const node of cluster.nodes) await node.ready();
   for (const region of [east, west]) {
@@ -43,7 +47,7 @@ test('no local request fails during a rolling restart or a cut link, and the reg
     written += result.put.length;
   }
 
-  await mend();
+  await heal();
   await cluster.untilConverged();
   for (const region of [east, west]) {
     const local = ['--consistency', 'LOCAL_ONE', '--zone', region.zone];
@@ -51,15 +55,19 @@ test('no local request fails during a rolling restart or a cut link, and the reg
     const exported = await region.kvctl('export', '-', ...local).result();
     // The failed QUORUM put may or may not have taken effect.
     const lines = exported.trim().split('\n');
+    // The one extra key is `shared`.
     expect(lines.filter((line) => !line.includes('"global"'))).toHaveLength(written + 1);
   }
 });
 
-test('no request fails on the way from three replicas to six and back', async () => {
+test('no request fails while the replication factor changes from three to six and back', async () => {
   await using network = await Network.create();
   const cluster = await TwoRegions.start(network, 3);
   const { east, west } = cluster;
-  const loads = [await east.startLoad(STEADY), await west.startLoad({ consistency: 'QUORUM' })];
+  const loads = [
+    await east.startLoad(STEADY_LOAD),
+    await west.startLoad({ consistency: 'QUORUM' }),
+  ];
   await east.runLoad('LOCAL_QUORUM', 300);
   for (const factor of ['6', '5', '4', '3'])
     await east.kvctl('cluster', 'replication', factor).result();

@@ -4,7 +4,8 @@ import { KVCTL } from '../../support/kvctl.js';
 import { startNodes } from './cluster.js';
 import { Network } from './network.js';
 
-const HOOK = [process.execPath, KVCTL, 'cluster', 'prepare-stop', '127.0.0.1:7101'];
+/** The command that Kubernetes runs before it stops a pod. */
+const PRE_STOP_HOOK = [process.execPath, KVCTL, 'cluster', 'prepare-stop', '127.0.0.1:7101'];
 
 test('while DNS has the wrong address of a restarted node, it is not ready and no other may stop', async () => {
   await using network = await Network.create();
@@ -19,7 +20,7 @@ test('while DNS has the wrong address of a restarted node, it is not ready and n
   // Unlike the hook, this command does not wait merely because n1 has just started.
   const check = n2.host.startKvctl('cluster', 'ok-to-stop', 'n2');
   await expect(check.result()).rejects.toThrow('QUORUM would fail');
-  const waiting = await n2.host.start(HOOK).says('waiting: QUORUM would fail');
+  const waiting = await n2.host.start(PRE_STOP_HOOK).says('waiting: QUORUM would fail');
 
   await network.name('n1', [n1.host]);
   await n1.ready();
@@ -34,7 +35,7 @@ test.each([4, 6] as const)(
     for (const { id } of nodes) await network.name(id, []);
     await Promise.all(
       nodes.map(async (node) => {
-        expect(await node.host.start([...HOOK, '--wait', '1m']).result()).toContain(
+        expect(await node.host.start([...PRE_STOP_HOOK, '--wait', '1m']).result()).toContain(
           'can be stopped',
         );
         await node.stop();

@@ -13,16 +13,20 @@ const PAGES = ['installing', 'operating']
 const UNIT = 'cluster/deploy/quorate.service';
 const READY = 'http://127.0.0.1:9101/health/ready';
 
-/** Makes a forbidden system call kill the node, so that none goes unnoticed. There is no journal. */
+/**
+ * Makes a forbidden system call kill the node, so that none goes unnoticed. Also logs to a file,
+ * because the servers have no journal.
+ */
 const OVERRIDES = '[Service]\nSystemCallErrorNumber=\nStandardOutput=append:/node.log\n';
 
+/** Returns the first match in the two guides. */
 function fromPages(pattern: RegExp): string {
   const [found] = pattern.exec(PAGES) ?? [];
   if (found === undefined) throw new Error(`The guides have no ${pattern}`);
   return found;
 }
 
-async function show(server: SystemdServer, property: string): Promise<string> {
+async function unitProperty(server: SystemdServer, property: string): Promise<string> {
   return (await server.sh(`systemctl show quorate --value --property ${property}`)).trim();
 }
 
@@ -60,7 +64,9 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
     await installNode(server, await n1.sh(`cat prod/${server.host.name}.pem`));
   for (const { host } of servers) await host.untilHttpOk(READY);
   expect(await n1.sh(fromPages(/^kvctl cluster status .*/m))).toContain('has key groups');
-  expect(await n1.sh(`cat /proc/${await show(n1, 'MainPID')}/status`)).toMatch(/^Seccomp:\s+2/m);
+  expect(await n1.sh(`cat /proc/${await unitProperty(n1, 'MainPID')}/status`)).toMatch(
+    /^Seccomp:\s+2/m,
+  );
   await asAdmin('put greeting hello --consistency ALL');
 
   // After a crash, LevelDB turns its log into a table, which the commands below read.
@@ -69,7 +75,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
   await n2.host.untilHttpOk(READY);
   await asAdmin('verify --deep');
   await asAdmin('backup /backups');
-  expect(await Promise.all(servers.map((each) => show(each, 'NRestarts')))).toEqual([
+  expect(await Promise.all(servers.map((each) => unitProperty(each, 'NRestarts')))).toEqual([
     '0',
     '1',
     '0',
@@ -82,8 +88,12 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
     expect(await server.sh('cat /node.log')).not.toContain('"level":"error"');
 
   await n3.sh('systemctl stop quorate');
-  expect(await show(n3, 'ExecMainStatus')).toBe('0');
+  expect(await unitProperty(n3, 'ExecMainStatus')).toBe('0');
+  // A misspelled setting gives exit code 2, after which systemd must not restart the node.
   await n3.sh('sed -i s/^data/date/ /etc/quorate/node.toml; systemctl start quorate');
   await n3.until('systemctl is-failed quorate');
-  expect([await show(n3, 'ExecMainStatus'), await show(n3, 'NRestarts')]).toEqual(['2', '0']);
+  expect([await unitProperty(n3, 'ExecMainStatus'), await unitProperty(n3, 'NRestarts')]).toEqual([
+    '2',
+    '0',
+  ]);
 });

@@ -1,3 +1,5 @@
+// Builds the real container image, and runs it with Podman.
+
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
@@ -10,7 +12,8 @@ import { Program } from '../hosts/program.js';
 import { flagsOfPod, flagsOfService } from './flags.js';
 import { IMAGE, podman, PodmanContainer } from './podman.js';
 
-const KILLED = 137;
+/** The exit code after SIGKILL. */
+const KILLED_EXIT_CODE = 137;
 
 beforeAll(async () => {
   await new Program(['test/system/image/build.sh', IMAGE], process.env).result();
@@ -53,20 +56,20 @@ async function expectDataOutlivesContainers(
 
   await start(...containers);
   await kvctl(victim, 'put before 1 --consistency ALL');
-  expect(await victim.remove('kill')).toBe(KILLED);
+  expect(await victim.remove('kill')).toBe(KILLED_EXIT_CODE);
   await kvctl(survivor, 'put during 2');
   await start(victim);
   expect(await kvctl(victim, 'get before --consistency ALL')).toBe('1');
   expect(await kvctl(victim, 'get during --consistency ALL')).toBe('2');
 
   // The peers could have rebuilt one node. Now only the volumes have the data.
-  for (const each of containers) expect(await each.remove('kill')).toBe(KILLED);
+  for (const each of containers) expect(await each.remove('kill')).toBe(KILLED_EXIT_CODE);
   await start(...containers);
   expect(await kvctl(victim, 'get before --consistency ALL')).toBe('1');
   expect(await kvctl(victim, 'get during --consistency ALL')).toBe('2');
 }
 
-test('the image has only what an install of the package brings', async () => {
+test('the image contains no package that npm would not install with Quorate', async () => {
   const folder = join(await podman('image', 'mount', IMAGE), PREFIX, 'lib/node_modules/quorate');
   const needed = collectDependencies(folder, new Set());
   const packages = readdirSync(folder, { recursive: true, encoding: 'utf8' }).filter((path) =>
@@ -116,6 +119,7 @@ test("containers with the settings of the chart's pod keep their data, and stop 
   const [first] = containers as [PodmanContainer];
   const status = await first.exec('cat', '/proc/1/status').result();
   expect(status).toContain(`Uid:\t${pod.securityContext.runAsUser}\t`);
+  // No capabilities, no way to gain any, and a seccomp filter.
   expect(status).toMatch(/^CapBnd:\t0+$/m);
   expect(status).toContain('NoNewPrivs:\t1\nSeccomp:\t2');
   await expect(first.exec('touch', '/tmp/file').result()).rejects.toThrow('Read-only file system');

@@ -1,3 +1,5 @@
+// Plants defects in real nodes with a preloaded script, and checks what a failed assertion does.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test, vi } from 'vitest';
@@ -7,7 +9,11 @@ import { ProcessCluster } from '../../support/process-cluster.js';
 import { chaos } from '../chaos/chaos.js';
 import { startLocalCluster } from '../chaos/local-cluster.js';
 
-/** Each defect affects one key. */
+/**
+ * The preloaded script. Each defect affects only the key with a certain name: `unpromised` skips a
+ * Paxos promise, `unasked` attributes a response to the wrong replica, and the other three fail an
+ * assertion in the place that they name.
+ */
 const DEFECTS = `
 import { WriteOperation } from '${built('src/coordinator/writes/write-operation.js')}';
 import { invariant } from '${built('src/core/invariant.js')}';
@@ -42,7 +48,7 @@ async function startWithDefects(size: number): Promise<ProcessCluster> {
   return cluster.launch();
 }
 
-test('a node logs each failed assertion, and exits only if nothing handles it', async () => {
+test('with planted defects, a node logs each failed assertion, and exits only if nothing handles it', async () => {
   await using cluster = await startWithDefects(1);
   const node = cluster.node();
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
@@ -68,7 +74,7 @@ test('a node logs each failed assertion, and exits only if nothing handles it', 
   expect(await kv.get('kept')).toBe('v');
 });
 
-test("a failure in a peer's call fails only that call", async () => {
+test("a planted assertion failure in a peer's call fails only that call", async () => {
   await using cluster = await startWithDefects(2);
   await using kv = await connect({ endpoints: cluster.endpoints });
   await expect(kv.put('peer', 'v')).rejects.toMatchObject({ outcome: 'unknown' });
@@ -78,19 +84,22 @@ test("a failure in a peer's call fails only that call", async () => {
   await kv.put('kept', 'v', { consistency: 'ALL', timeoutMs: 60_000 });
 });
 
-test.each(['in a timer', 'after the sync of a task'])('a failure %s ends the node', async (key) => {
-  await using cluster = await startWithDefects(1);
-  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
-  const node = cluster.node();
-  const caller = new AbortController();
-  const put = kv.put(key, 'v', { signal: caller.signal }).catch(() => {});
-  expect(await node.ended()).toBe(1);
-  caller.abort();
-  await put;
-  await expect.poll(() => node.log).toMatch(/"assertion.failed".*planted/);
-});
+test.each(['in a timer', 'after the sync of a task'])(
+  'a planted assertion failure %s ends the node',
+  async (key) => {
+    await using cluster = await startWithDefects(1);
+    await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
+    const node = cluster.node();
+    const caller = new AbortController();
+    const put = kv.put(key, 'v', { signal: caller.signal }).catch(() => {});
+    expect(await node.ended()).toBe(1);
+    caller.abort();
+    await put;
+    await expect.poll(() => node.log).toMatch(/"assertion.failed".*planted/);
+  },
+);
 
-test('a chaos run reports a failure that no client sees, although its node has restarted', async () => {
+test('a chaos run reports a planted assertion failure that no client sees, although its node has restarted', async () => {
   const defect = `
     import { reportFailedAssertion } from '${builtUrl('src/core/invariant.js')}';
     import { Gossip } from '${builtUrl('src/maintenance/gossip/gossip.js')}';
@@ -106,7 +115,7 @@ test('a chaos run reports a failure that no client sees, although its node has r
   const noFaults = { operations: 0, rounds: 0, faultMs: 0, gapMs: 0, withinMs: 0, maxSkewMs: 100 };
   const keys = { epochOperations: 500, hotKeys: 1, coolKeys: 1 };
   const play = (): Promise<void> => cluster.kill(['n2']);
-  const wish = { ...noFaults, seed: 1, clients: 1, thinkMs: 50, keys, play };
-  const { problems } = await chaos(wish, cluster, new AbortController().signal, () => {});
+  const chaosOptions = { ...noFaults, seed: 1, clients: 1, thinkMs: 50, keys, play };
+  const { problems } = await chaos(chaosOptions, cluster, new AbortController().signal, () => {});
   expect(problems).toEqual([expect.stringMatching(/^n2 failed an assertion: .*planted/)]);
 });

@@ -12,15 +12,16 @@ const bytes = (text: string): Uint8Array => new TextEncoder().encode(text);
 const YEAR_MS = 365 * 24 * 3_600_000;
 
 /** Runs a node that must end by itself. */
-async function serve(args: readonly string[]): Promise<{ code: number | null; log: string }> {
+async function serveUntilExit(
+  args: readonly string[],
+): Promise<{ code: number | null; log: string }> {
   const node = new NodeProcess('bad', '', args);
   node.launch();
   const code = await node.ended();
   return { code, log: node.log };
 }
 
-/** The arguments of a cluster of one node. */
-function own(data: string, port: number): string[] {
+function singleNodeArgs(data: string, port: number): string[] {
   return `--node n1 --members n1=127.0.0.1:${port} --data ${data}`.split(' ');
 }
 
@@ -41,6 +42,7 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
   });
 
   afterAll(async () => {
+    // Of all the tests' writes, only the valid one may have left a key.
     const keys: string[] = [];
     for await (const { keyText } of kv.scan({ keysOnly: true })) keys.push(keyText);
     expect(keys).toEqual(['fine']);
@@ -62,18 +64,18 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
       /value: 1048577 bytes, the limit is 1048576/,
     ],
     [
-      'more replicas than there are in the zone',
+      'a zone without replicas',
       () => unary.put(bytes('k'), bytes('v'), { consistency: 'LOCAL_ONE', zone: 'nowhere' }),
       /zone/,
     ],
     [
-      'no zone for a local level',
+      'a local level without a zone',
       () => unary.get(bytes('k'), { consistency: 'LOCAL_ONE' }),
       /zone/,
     ],
     ['a token of another cluster', () => unary.scan({ token: bytes('forged') }), /token/],
     ['a scan limit beyond the bound', () => unary.scan({ limit: 10_001 }), /limit/],
-  ])('%s', async (_name, call, message) => {
+  ])('%s is refused', async (_name, call, message) => {
     await expect(call()).rejects.toMatchObject({
       code: 'INVALID_ARGUMENT',
       outcome: 'none',
@@ -119,27 +121,29 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
     await kv.put('fine', 'v');
   });
 
-  describe('a node that cannot start says why, with exit code', () => {
-    test('an unknown key in the config file', async () => {
+  describe('a node exits with an error that names the cause', () => {
+    test('if the config file has an unknown key', async () => {
       const file = join(cluster.folder, 'bad.toml');
       writeFileSync(file, 'replicas = 3\n');
-      const { code, log } = await serve(['--config', file]);
+      const { code, log } = await serveUntilExit(['--config', file]);
       expect(log).toMatch(/unknown key "replicas"/);
       expect(code).toBe(2);
     });
 
-    test('a port in use', async () => {
+    test('if its port is in use', async () => {
       const port = Number((cluster.endpoints[0] as string).split(':')[1]);
-      const { code, log } = await serve(own(join(cluster.folder, 'other'), port));
+      const { code, log } = await serveUntilExit(
+        singleNodeArgs(join(cluster.folder, 'other'), port),
+      );
       expect(log).toContain(`127.0.0.1:${port}`);
       expect(log).toMatch(/in use/);
       expect(code).not.toBe(0);
     });
 
-    test('a data folder that another process uses', async () => {
+    test('if another process uses its data folder', async () => {
       const [port = 0] = await freePorts(1);
       const node = cluster.node('n1');
-      const { code, log } = await serve(
+      const { code, log } = await serveUntilExit(
         `--node n1 --members ${cluster.members} --cluster test --data ${join(cluster.folder, 'n1')} --listen 127.0.0.1:${port}`.split(
           ' ',
         ),
@@ -150,10 +154,10 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
       expect(node.pid).toBeGreaterThan(0);
     });
 
-    test('a data folder of another cluster', async () => {
+    test('if its data folder belongs to another cluster', async () => {
       const [port = 0] = await freePorts(1);
       const data = join(cluster.folder, 'moved');
-      const node = new NodeProcess('n1', `127.0.0.1:${port}`, own(data, port));
+      const node = new NodeProcess('n1', `127.0.0.1:${port}`, singleNodeArgs(data, port));
       node.launch();
       const health = openUnaryClient(node.endpoint, { timeoutMs: 1_000 });
       await eventually('it serves', async () =>
@@ -164,16 +168,20 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
       );
       health.close();
       expect(await node.stop()).toBe(0);
-      const { code, log } = await serve([...own(data, port), '--cluster', 'other']);
+      const { code, log } = await serveUntilExit([
+        ...singleNodeArgs(data, port),
+        '--cluster',
+        'other',
+      ]);
       expect(log).toMatch(/"?quorate"?.*"?other"?|"?other"?.*"?quorate"?/s);
       expect(code).toBe(7);
     });
 
-    test('a data folder that is a file', async () => {
+    test('if its data folder is a file', async () => {
       const [port = 0] = await freePorts(1);
       const data = join(cluster.folder, 'file');
       writeFileSync(data, '');
-      const { code, log } = await serve(own(data, port));
+      const { code, log } = await serveUntilExit(singleNodeArgs(data, port));
       expect(log).toContain(data);
       expect(code).toBe(1);
     });

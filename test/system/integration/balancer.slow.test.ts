@@ -1,3 +1,5 @@
+// Connects the SDK through a TCP proxy that stands in for a load balancer.
+
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { connectThrough } from '../../../src/client/connect-through.js';
 import { connect, type Kv } from '../../../src/index.js';
@@ -16,17 +18,17 @@ const shared = sharedStore();
 const PATIENT = { timeoutMs: 40_000 };
 
 const addresses = () => shared.store.endpoints.split(',');
-const connectedOf = (kv: Kv<string>) =>
+const connectedIdsOf = (kv: Kv<string>) =>
   kv.cluster().members.flatMap(({ id, connected }) => (connected ? [id] : []));
 
-async function balancerTo(...targets: string[]): Promise<TcpProxy> {
+async function startBalancer(...targets: string[]): Promise<TcpProxy> {
   const proxy = await TcpProxy.start(targets);
   onTestFinished(() => proxy[Symbol.dispose]());
   return proxy;
 }
 
-/** A client for which the addresses of the members lead nowhere. */
-async function onlyThrough({ endpoint }: TcpProxy): Promise<Kv<string>> {
+/** Connects a client that can reach the proxy, but not the addresses of the members. */
+async function connectOnlyThrough({ endpoint }: TcpProxy): Promise<Kv<string>> {
   const nowhere = `127.0.0.1:${(await freePorts(1))[0]}`;
   const real = createGrpcLinker({ clock, timers, random });
   const linker: Linker = {
@@ -38,10 +40,10 @@ async function onlyThrough({ endpoint }: TcpProxy): Promise<Kv<string>> {
   return kv;
 }
 
-test('an endpoint is only a way in: each member has its own link, also after a rolling restart', async () => {
-  const balancer = await balancerTo(...addresses());
+test('a client that starts at a balancer links directly to each member, also after a rolling restart', async () => {
+  const balancer = await startBalancer(...addresses());
   await using kv = await connect({ endpoints: balancer.endpoint, ...PATIENT });
-  const isDirect = () => connectedOf(kv).length === 3 && balancer.open === 0;
+  const isDirect = () => connectedIdsOf(kv).length === 3 && balancer.open === 0;
   await eventually('all links are direct', isDirect);
   for (const id of ['n1', 'n2', 'n3']) {
     await shared.store.kill(id);
@@ -53,17 +55,17 @@ test('an endpoint is only a way in: each member has its own link, also after a r
 
 describe('a client that reaches only a balancer', () => {
   test.each(['QUORUM', 'LINEARIZABLE'] as const)(
-    'leaves a node that is cut off (%s)',
+    'moves its %s requests away from a node that is cut off',
     async (consistency) => {
-      const kv = await onlyThrough(await balancerTo(...addresses()));
+      const kv = await connectOnlyThrough(await startBalancer(...addresses()));
       shared.store.partition('n1');
       await kv.put(`cut ${consistency}`, 'v', { consistency });
       expect(await kv.get(`cut ${consistency}`, { consistency })).toBe('v');
     },
   );
 
-  test('takes its watch away from a node that is cut off', async () => {
-    const kv = await onlyThrough(await balancerTo(...addresses()));
+  test('moves its watch away from a node that is cut off', async () => {
+    const kv = await connectOnlyThrough(await startBalancer(...addresses()));
     const other = await shared.connect({ nodes: ['n2', 'n3'] });
     await other.put('watched', 'before');
     const seen: unknown[] = [];
@@ -79,16 +81,16 @@ describe('a client that reaches only a balancer', () => {
 
   test('leaves a frozen node, though the balancer still sends connections there', async () => {
     const [n1 = '', n2 = ''] = addresses();
-    const balancer = await balancerTo(n1, n1, n1, n2);
-    const kv = await onlyThrough(balancer);
+    const balancer = await startBalancer(n1, n1, n1, n2);
+    const kv = await connectOnlyThrough(balancer);
     balancer.freeze(n1);
     await kv.put('frozen', 'v');
-    expect(connectedOf(kv)).toContain('n2');
+    expect(connectedIdsOf(kv)).toContain('n2');
   });
 
-  test('goes on when a NAT has forgotten its connection', async () => {
-    const tunnel = await balancerTo(addresses()[0] ?? '');
-    const kv = await onlyThrough(tunnel);
+  test('reconnects when a NAT has forgotten its connection', async () => {
+    const tunnel = await startBalancer(addresses()[0] ?? '');
+    const kv = await connectOnlyThrough(tunnel);
     await kv.put('forgotten', 'v');
     tunnel.forget();
     expect(await kv.get('forgotten')).toBe('v');

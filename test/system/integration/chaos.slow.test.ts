@@ -14,7 +14,7 @@ const MEMBERS = ['1', '2', '3'].map((n) => ({ id: `n${n}`, zone: `z${n}` }));
 let result: ChaosResult;
 
 beforeAll(async () => {
-  const wish = {
+  const chaosOptions = {
     seed: 1,
     // On a slow machine killed nodes take long to start, and few operations fit between faults.
     operations: 600,
@@ -31,8 +31,8 @@ beforeAll(async () => {
     keys: { epochOperations: 500, hotKeys: 2, coolKeys: 6 },
     withinMs: 150_000,
   };
-  await using cluster = await startLocalCluster(wish);
-  result = await chaos(wish, cluster, new AbortController().signal, () => {});
+  await using cluster = await startLocalCluster(chaosOptions);
+  result = await chaos(chaosOptions, cluster, new AbortController().signal, () => {});
 }, 300_000);
 
 describe('three real nodes that are killed, paused, cut off, slowed down and given wrong clocks', () => {
@@ -41,7 +41,7 @@ describe('three real nodes that are killed, paused, cut off, slowed down and giv
     expect({ violations, problems }).toEqual({ violations: [], problems: [] });
   });
 
-  test('are under load all the time', () => {
+  test('meet every kind of fault, and have both successful and unknown outcomes at each level', () => {
     const { history, faults } = result;
     expect([...faults].filter(([, count]) => count === 0)).toEqual([]);
     for (const level of ['QUORUM', 'LINEARIZABLE']) {
@@ -53,20 +53,20 @@ describe('three real nodes that are killed, paused, cut off, slowed down and giv
   });
 });
 
-describe('the checker finds one false answer in the same history:', () => {
+describe('with one planted error in the same history, the checker fails if', () => {
   test('a LINEARIZABLE write is lost after it was read', () => {
-    const { write } = quietestPair('lin/');
+    const { write } = findOverwrittenRead('lin/');
     expect(lawsBroken(result.history.filter((entry) => entry !== write))).toContain('linearizable');
   });
 
   test('a LINEARIZABLE read returns a value that was overwritten before it began', () => {
-    const { write, last, read } = quietestPair('lin/');
-    expect(lawsBroken(replaced(last, { ...last, value: write.value as string }))).toContain(
-      'linearizable',
-    );
-    expect(lawsBroken(replaced(read, { ...read, value: last.value as string }))).toContain(
-      'linearizable',
-    );
+    const { write, last, read } = findOverwrittenRead('lin/');
+    expect(
+      lawsBroken(historyWithReplaced(last, { ...last, value: write.value as string })),
+    ).toContain('linearizable');
+    expect(
+      lawsBroken(historyWithReplaced(read, { ...read, value: last.value as string })),
+    ).toContain('linearizable');
   });
 
   test('a compare-and-set that took effect reports that it did not', () => {
@@ -75,19 +75,19 @@ describe('the checker finds one false answer in the same history:', () => {
     read.delete(undefined);
     const cas = result.history.find(({ swapped, value }) => swapped === true && read.has(value));
     const lie = { ...(cas as HistoryEntry), swapped: false };
-    expect(lawsBroken(replaced(cas as HistoryEntry, lie))).toContain('linearizable');
+    expect(lawsBroken(historyWithReplaced(cas as HistoryEntry, lie))).toContain('linearizable');
   });
 
   test('a QUORUM read returns an older version', () => {
-    const { write, last } = quietestPair('key/');
+    const { write, last } = findOverwrittenRead('key/');
     const { value, version } = write;
     const stale = { ...last, value: value as string, version: version as string };
-    expect(lawsBroken(replaced(last, stale))).toContain('fresh-reads');
+    expect(lawsBroken(historyWithReplaced(last, stale))).toContain('fresh-reads');
   });
 
   test('a write is read although it had failed without effect', () => {
-    const { write } = quietestPair('key/');
-    expect(lawsBroken(replaced(write, { ...write, status: 'fail' }))).toContain(
+    const { write } = findOverwrittenRead('key/');
+    expect(lawsBroken(historyWithReplaced(write, { ...write, status: 'fail' }))).toContain(
       'failures-have-no-effect',
     );
   });
@@ -97,11 +97,11 @@ function lawsBroken(history: readonly HistoryEntry[]): Law[] {
   return lawsOf(judge(history, evidenceOf(history, MEMBERS)));
 }
 
-function replaced(entry: HistoryEntry, other: HistoryEntry): HistoryEntry[] {
+function historyWithReplaced(entry: HistoryEntry, other: HistoryEntry): HistoryEntry[] {
   return result.history.map((one) => (one === entry ? other : one));
 }
 
-interface Pair {
+interface OverwrittenRead {
   /** A write that was read, and then overwritten. */
   readonly write: HistoryEntry;
   readonly read: HistoryEntry;
@@ -109,21 +109,21 @@ interface Pair {
   readonly last: HistoryEntry;
 }
 
-/** The pair of the key with the fewest operations, among the keys with this prefix. */
-function quietestPair(prefix: string): Pair {
+/** Searches the keys with this prefix, starting with the key that has the fewest operations. */
+function findOverwrittenRead(prefix: string): OverwrittenRead {
   const byKey = new Map<string, HistoryEntry[]>();
   for (const entry of result.history) {
     if (!entry.key.startsWith(prefix) || entry.status !== 'ok') continue;
     byKey.set(entry.key, [...(byKey.get(entry.key) ?? []), entry]);
   }
   for (const entries of [...byKey.values()].sort((a, b) => a.length - b.length)) {
-    const pair = pairIn(entries);
+    const pair = overwrittenReadIn(entries);
     if (pair !== undefined) return pair;
   }
   throw new Error(`no key of ${prefix} was written and read twice`);
 }
 
-function pairIn(entries: readonly HistoryEntry[]): Pair | undefined {
+function overwrittenReadIn(entries: readonly HistoryEntry[]): OverwrittenRead | undefined {
   const last = entries.at(-1) as HistoryEntry;
   const writes = entries.filter(({ op, swapped }) => op === 'put' || swapped === true);
   const newest = writes.find(({ value }) => value === last.value);

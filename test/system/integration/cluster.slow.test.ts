@@ -1,3 +1,6 @@
+// Tests the local cluster's command line (`npm run cluster`). `script` runs it, and `succeed` also
+// requires exit code 0.
+
 import { execSync, spawn } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
@@ -53,7 +56,7 @@ describe('the cluster script, without a cluster', () => {
 describe('the cluster script, with three nodes that serve', () => {
   beforeEach(up);
 
-  test('up again changes nothing', async () => {
+  test('a second up changes nothing', async () => {
     const before = pids();
     expect(await succeed('up')).toContain('Already running.');
     expect(pids()).toEqual(before);
@@ -74,7 +77,7 @@ describe('the cluster script, with three nodes that serve', () => {
     });
   });
 
-  test('env finds the cluster', async () => {
+  test('env prints the endpoints of the cluster', async () => {
     const stdout = await succeed('env');
     const endpoints = listNodeSpecs(layout).map(({ endpoint }) => endpoint);
     expect(stdout).toBe(`export KVCTL_ENDPOINTS=${endpoints.join(',')}\n`);
@@ -157,7 +160,7 @@ describe('the cluster script, with three nodes that serve', () => {
     }
   });
 
-  test('the steps for a damaged state file keep the data, and other files in the folder', async () => {
+  test('the advice for a damaged state file keeps the data, and other files in the folder', async () => {
     await put('n1', 'kept');
     writeFileSync(join(folder, 'mine.txt'), 'mine');
     const running = pids();
@@ -178,7 +181,7 @@ describe('the cluster script, with three nodes that serve', () => {
     expect(readFileSync(join(folder, 'mine.txt'), 'utf8')).toBe('mine');
   });
 
-  test('the wipe that a refused layout advises names the folder of this cluster', async () => {
+  test('when up refuses another number of nodes, the wipe that it advises names this folder', async () => {
     await put('n1', 'wiped');
     const { stderr } = await script('up', '--nodes', '5');
     const words = adviceIn(stderr, /Delete it first \(`npm run cluster -- (.*?)`/).split(' ');

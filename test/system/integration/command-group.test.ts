@@ -44,7 +44,7 @@ class Program {
   }
 
   /** Waits for `text` in the output after the last text that was waited for. */
-  async said(text: string): Promise<void> {
+  async waitFor(text: string): Promise<void> {
     await eventually(`"${text}" in ${this.output}`, () => this.output.includes(text));
     this.output = this.output.slice(this.output.indexOf(text) + text.length);
   }
@@ -55,7 +55,10 @@ class Program {
   }
 }
 
-function held(script: string, graceMs = LONG_MS, lostAfterMs = 0): Program {
+/**
+ * `graceMs` is the time between SIGTERM and SIGKILL. With `lostAfterMs` 0, the lock is never lost.
+ */
+function runUnderLock(script: string, graceMs = LONG_MS, lostAfterMs = 0): Program {
   const words = ['sh', '-c', script];
   return new Program(process.execPath, [
     HELD_COMMAND,
@@ -66,14 +69,14 @@ function held(script: string, graceMs = LONG_MS, lostAfterMs = 0): Program {
 }
 
 /** Starts an interactive shell on a terminal of its own. */
-async function shell(): Promise<Program> {
+async function startShell(): Promise<Program> {
   const program = new Program('script', ['-qfc', 'env PS1="$ " bash --norc -i', '/dev/null']);
-  await program.said('$ ');
+  await program.waitFor('$ ');
   return program;
 }
 
 /** Whether the process whose id is in this file still runs. */
-function runs(file: string): boolean {
+function isRunning(file: string): boolean {
   try {
     process.kill(Number(readFileSync(join(folder, file), 'utf8')), 0);
     return !isZombie(file);
@@ -87,49 +90,56 @@ function isZombie(file: string): boolean {
   return existsSync('/proc') && /\) Z /.test(readFileSync(`/proc/${id}/stat`, 'latin1'));
 }
 
-const LEAVE_ONE = 'sleep 600 & echo $! > child;';
+/** Starts a process that would outlive the command, and writes its id to the file `child`. */
+const START_BACKGROUND_CHILD = 'sleep 600 & echo $! > child;';
 
 describe('a command under a lock', () => {
-  test('is ended with all its processes, and only then the lock is released', async () => {
-    const program = held(`${LEAVE_ONE} echo ready; sleep 600; echo not reached`);
-    await program.said('ready');
+  test('is ended with all its processes, and only then is the lock released', async () => {
+    const program = runUnderLock(
+      `${START_BACKGROUND_CHILD} echo ready; sleep 600; echo not reached`,
+    );
+    await program.waitFor('ready');
     program.signal('SIGTERM');
-    await program.said('released');
-    expect(runs('child')).toBe(false);
+    await program.waitFor('released');
+    expect(isRunning('child')).toBe(false);
     expect(await program.ended()).toBe(143);
   });
 
   test('is ended although SIGTERM comes at the moment of its start', async () => {
-    const program = held('echo $$ > child; kill $PPID; exec sleep 60 >&- 2>&-');
-    expect([await program.ended(), runs('child')]).toEqual([143, false]);
-    await program.said('released');
+    const program = runUnderLock('echo $$ > child; kill $PPID; exec sleep 60 >&- 2>&-');
+    expect([await program.ended(), isRunning('child')]).toEqual([143, false]);
+    await program.waitFor('released');
   });
 
   test('is ended with all its processes if kvctl is killed, even if they ignore SIGTERM', async () => {
-    const traps = `trap '' TERM USR2; ${LEAVE_ONE} trap 'echo passed on' USR2;`;
-    const program = held(`${traps} echo ready; while :; do sleep 0.1; done`, 200);
-    await program.said('ready');
+    const traps = `trap '' TERM USR2; ${START_BACKGROUND_CHILD} trap 'echo passed on' USR2;`;
+    const program = runUnderLock(`${traps} echo ready; while :; do sleep 0.1; done`, 200);
+    await program.waitFor('ready');
     // Once kvctl passes signals on, it has finished starting the command.
     program.signal('SIGUSR2');
-    await program.said('passed on');
+    await program.waitFor('passed on');
     program.signal('SIGKILL');
-    await eventually('the processes have ended', () => !runs('child'));
+    await eventually('the processes have ended', () => !isRunning('child'));
     expect(await program.ended()).toBe(null);
   });
 
   test('is killed if it does not end in time after the lock is lost', async () => {
-    const program = held(`trap "" TERM; ${LEAVE_ONE} while :; do sleep 1; done`, 200, 500);
-    await program.said('The lock is lost.');
-    await program.said('released');
-    expect(runs('child')).toBe(false);
+    const program = runUnderLock(
+      `trap "" TERM; ${START_BACKGROUND_CHILD} while :; do sleep 1; done`,
+      200,
+      500,
+    );
+    await program.waitFor('The lock is lost.');
+    await program.waitFor('released');
+    expect(isRunning('child')).toBe(false);
     expect(await program.ended()).toBe(9);
   });
 
   test('leaves no process running, and a warning says if some had to be ended', async () => {
-    const program = held(`${LEAVE_ONE} exit 3`);
-    await program.said('terminated processes that sh had left running');
-    await program.said('released');
-    expect(runs('child')).toBe(false);
+    const program = runUnderLock(`${START_BACKGROUND_CHILD} exit 3`);
+    await program.waitFor('terminated processes that sh had left running');
+    await program.waitFor('released');
+    expect(isRunning('child')).toBe(false);
     expect(await program.ended()).toBe(3);
   });
 
@@ -148,16 +158,17 @@ describe.skipIf(process.platform !== 'linux')('at a terminal', () => {
   const underLock = `'${process.execPath}' '${HELD_COMMAND}' ${LONG_MS} 0`;
 
   test('a command gets Ctrl-C once, even if stdin is redirected', async () => {
-    const program = await shell();
+    const program = await startShell();
     for (const stdin of ['', '</dev/null']) {
+      // The empty quotes keep the terminal's echo of the typed line from matching a wait.
       const script = `trap "echo x >> caught" INT; echo re""ady; while ! test -e go; do sleep 0.1; done`;
       program.type(`rm -f go caught; ${underLock} bash -c '${script}' ${stdin}; echo en""ded $?\n`);
-      await program.said('ready');
+      await program.waitFor('ready');
       program.type('\u0003');
       await eventually('it is caught', () => existsSync(join(folder, 'caught')));
       program.type('\n');
       writeFileSync(join(folder, 'go'), '');
-      await program.said('ended 0');
+      await program.waitFor('ended 0');
       expect(readFileSync(join(folder, 'caught'), 'utf8')).toBe('x\n');
     }
     program.type('exit\n');
@@ -165,19 +176,19 @@ describe.skipIf(process.platform !== 'linux')('at a terminal', () => {
   });
 
   test('a command can read, is stopped by Ctrl-Z, and is continued by fg', async () => {
-    const program = await shell();
+    const program = await startShell();
     const script = 'read one; echo got $one; read two </dev/tty; echo got $two';
     program.type(`${underLock} sh -c '${script}'\n`);
     program.type('first\n');
-    await program.said('got first');
+    await program.waitFor('got first');
     program.type('\u001a');
-    await program.said('Stopped');
+    await program.waitFor('Stopped');
     program.type('echo the shell is""" back"\n');
-    await program.said('the shell is back');
+    await program.waitFor('the shell is back');
     program.type('fg\n');
     program.type('second\n');
-    await program.said('got second');
-    await program.said('released');
+    await program.waitFor('got second');
+    await program.waitFor('released');
     program.type('exit\n');
     await program.ended();
   });

@@ -1,3 +1,6 @@
+// A node uses internals of two libraries, and checks at startup that they are as expected. Each
+// test imitates an incompatible release by rewriting the library's source.
+
 import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
@@ -6,7 +9,7 @@ import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 /** A script for `node --require` that rewrites the source of a package as it is loaded. */
-function rewriting(library: string, from: string, to: string): string {
+function buildRewriteScript(library: string, from: string, to: string): string {
   return `
     const { prototype } = require('node:module');
     const compile = prototype._compile;
@@ -26,7 +29,7 @@ test.each([
 ])('a node refuses to start if %s has changed %s to %s', async (library, from, to) => {
   const folder = tempFolder();
   const [script, data] = [join(folder, 'rewrite.cjs'), join(folder, 'data')];
-  writeFileSync(script, rewriting(library, from, to));
+  writeFileSync(script, buildRewriteScript(library, from, to));
   const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
   const serve = ['serve', '--node', 'n1', '--members', members, '--data', data];
   const { child, ended } = startKvctl(serve, { nodeFlags: ['--require', script] });

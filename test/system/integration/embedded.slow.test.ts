@@ -1,3 +1,5 @@
+// Tests `startNode`, which runs a node inside an application, and `kvctl dev`.
+
 import { spawnSync } from 'node:child_process';
 import {
   chmodSync,
@@ -23,7 +25,7 @@ import { tempFolder } from '../../support/temp-folder.js';
 
 const folder = tempFolder();
 
-test('three embedded nodes are a cluster, and a stopped one frees its port and folder', async () => {
+test('three embedded nodes form a cluster, and a stopped one frees its port and folder', async () => {
   const members = (await freePorts(3)).map((port, i) => `n${i + 1}=127.0.0.1:${port}`);
   const lines: string[] = [];
   const log = { ...silentLog, info: (_: object, line: string) => void lines.push(line) };
@@ -48,7 +50,7 @@ test.each([
   [{ data: undefined }, /^data: missing$/],
   [{ unsafeFaults: true }, /^unsafeFaults: is not an option/],
   [{ log: {} }, /^log: lacks the method debug/],
-])('startNode refuses %o by the name of the option', async (wrong, message) => {
+])('startNode refuses %o, and names the option', async (wrong, message) => {
   const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
   const options = { node: 'n1', members, data: join(folder, 'wrong'), ...(wrong as object) };
   await expect(startNode(options)).rejects.toThrow(message);
@@ -68,7 +70,7 @@ test('kvctl dev serves without configuration, and leaves no files', async () => 
   expect([(await dev.ended).code, readdirSync(TMPDIR)]).toEqual([0, []]);
 });
 
-test('kvctl dev --key-groups has key groups, and its folder keeps them', async () => {
+test('kvctl dev --key-groups enables key groups, and its folder then requires the flag', async () => {
   const port = `${(await freePorts(1))[0]}`;
   const args = ['dev', '--port', port, '--data', tempFolder(folder)];
   const dev = startKvctl([...args, '--key-groups']);
@@ -85,7 +87,7 @@ test('kvctl dev --key-groups has key groups, and its folder keeps them', async (
   expect((await kvctl('dev --key-groups cluster up', { cwd: folder })).code).toBe(2);
 });
 
-test('kvctl dev cluster passes on arguments and exit code, and names itself in advice', async () => {
+test('kvctl dev cluster passes on its arguments and exit code, and uses its own name in advice', async () => {
   const { code, stderr } = await kvctl('dev cluster status -o json', { cwd: folder });
   expect([code, stderr]).toEqual([5, expect.stringContaining('`npx kvctl dev cluster up`')]);
 });
@@ -119,7 +121,7 @@ test('a node whose folder another program has opened acknowledges no more writes
   });
 });
 
-test('a node goes on while tools touch, link, read and add to its files', async () => {
+test('a node keeps serving while other programs touch, link and copy its files', async () => {
   const members = `n1=127.0.0.1:${(await freePorts(1))[0]}`;
   const data = join(folder, 'touched');
   await using node = await startNode({ node: 'n1', members, data });

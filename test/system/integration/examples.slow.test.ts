@@ -7,7 +7,7 @@ import { ProcessCluster } from '../../support/process-cluster.js';
 const EXAMPLES = 'src/client/examples';
 const run = promisify(execFile);
 
-describe('the examples of the SDK print what their README shows', () => {
+describe('the examples of the SDK', () => {
   let cluster: ProcessCluster;
 
   beforeAll(async () => {
@@ -23,26 +23,29 @@ describe('the examples of the SDK print what their README shows', () => {
     ([, command = '', output = '']) => [command, output] as const,
   );
 
-  test.each(commands)('%s, also when it is run again', async (command, stdout) => {
-    const args = [...command.split(' '), cluster.endpoints.join(',')];
-    const start = () => run(process.execPath, args, { env: { ...process.env, NO_COLOR: '1' } });
-    expect(await start()).toEqual({ stdout, stderr: '' });
-    expect(await start()).toEqual({ stdout, stderr: '' });
-  });
+  test.each(commands)(
+    '%s prints what the README shows, also when it is run again',
+    async (command, stdout) => {
+      const args = [...command.split(' '), cluster.endpoints.join(',')];
+      const start = () => run(process.execPath, args, { env: { ...process.env, NO_COLOR: '1' } });
+      expect(await start()).toEqual({ stdout, stderr: '' });
+      expect(await start()).toEqual({ stdout, stderr: '' });
+    },
+  );
 
-  test('and it has a command for every program and recipe', () => {
+  test('their README has a command for every program and recipe', () => {
     const programs = [
       'shop/demo.js',
       'tracker/demo.js',
-      ...namesIn(EXAMPLES).map((name) => `${name}.js`),
-      ...namesIn(`${EXAMPLES}/recipes`).map((name) => `recipes/demo.js ${name}`),
+      ...exampleNamesIn(EXAMPLES).map((name) => `${name}.js`),
+      ...exampleNamesIn(`${EXAMPLES}/recipes`).map((name) => `recipes/demo.js ${name}`),
     ];
     expect(commands.map(([command]) => command).sort()).toEqual(
       programs.map((program) => `dist/${EXAMPLES}/${program}`).sort(),
     );
   });
 
-  test('and the program of README.md prints what the page shows, while n1 is down', async () => {
+  test('the program in the main README prints what the page shows, while n1 is down', async () => {
     await using degraded = await ProcessCluster.start(3);
     await degraded.node('n1').stop('SIGKILL');
     const blocks = /```js\n(.*?)```\s+```text\n(.*?)```/s.exec(readFileSync('README.md', 'utf8'));
@@ -54,7 +57,7 @@ describe('the examples of the SDK print what their README shows', () => {
     expect(printed).toEqual({ stdout: output, stderr: '' });
   });
 
-  test('and the code of the data modeling guide indexes, migrates and paginates', async () => {
+  test('the code of the data modeling guide indexes, migrates and paginates', async () => {
     const guide = readFileSync('src/client/docs/data-modeling.md', 'utf8');
     const program = `
       import { connect } from 'quorate';
@@ -72,23 +75,22 @@ describe('the examples of the SDK print what their README shows', () => {
     expect(printed).toEqual({ stdout: 'true\nBern 11 10 undefined\nfree\n', stderr: '' });
   });
 
-  test('and the guide of the SDK shows parts of them', () => {
+  test('every TypeScript block of the SDK guide is a part of an example', () => {
     const texts = readdirSync(EXAMPLES)
       .filter((file) => file.endsWith('.ts'))
       .map(exampleText);
-    const shown = shownIn('src/client/docs/guide.md');
+    const shown = typeScriptBlocksOf('src/client/docs/guide.md');
     expect(shown.length).toBeGreaterThan(5);
     expect(shown.filter((part) => !texts.some((text) => text.includes(`\n${part}`)))).toEqual([]);
   });
 });
 
-/** The blocks of TypeScript on a page. */
-function shownIn(page: string): string[] {
+function typeScriptBlocksOf(page: string): string[] {
   const blocks = readFileSync(page, 'utf8').matchAll(/```ts\n(.*?)```/gs);
   return [...blocks].map(([, block = '']) => block);
 }
 
-/** An example as pages show it, from the end of its first line on. */
+/** Returns an example as pages show it: without its first line, and with a fixed address. */
 function exampleText(file: string): string {
   const source = readFileSync(`${EXAMPLES}/${file}`, 'utf8');
   return source
@@ -96,8 +98,7 @@ function exampleText(file: string): string {
     .replace("process.argv[2] ?? '127.0.0.1:7101'", "'127.0.0.1:7101'");
 }
 
-/** Returns the names of the examples in a folder. */
-function namesIn(folder: string): string[] {
+function exampleNamesIn(folder: string): string[] {
   return readdirSync(folder)
     .filter((file) => file.endsWith('.ts') && file !== 'demo.ts')
     .map((file) => file.replace(/\.ts$/, ''));

@@ -1,3 +1,6 @@
+// kvctl changes a file by writing a new one and renaming it. A user without the right to `chown`
+// cannot give the new file the old owner, which could lock a service out of its own file.
+
 import { execFileSync, spawnSync } from 'node:child_process';
 import {
   chmodSync,
@@ -15,15 +18,20 @@ import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl, kvctlOk, startKvctl } from '../../support/kvctl.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
+/** Arbitrary ids of another user, a group that the operator is in, and one that they are not in. */
 const [SERVICE, SHARED_GROUP, OTHER_GROUP] = [61_001, 61_002, 61_003];
-/** Root without the right to give files away stands for an ordinary user, and can read the build. */
+/**
+ * Runs a command as root without the right to `chown`. That stands in for an ordinary user, who
+ * might be unable to read the build.
+ */
 const OPERATOR = `setpriv --bounding-set=-chown --inh-caps=-chown --groups=${SHARED_GROUP}`;
+/** With this option, kvctl runs as the operator. Without it, kvctl runs as root. */
 const script = `exec ${OPERATOR} "$@"`;
-const canDropRight = spawnSync('sh', ['-c', `${OPERATOR} true`]).status === 0;
+const canDropChown = spawnSync('sh', ['-c', `${OPERATOR} true`]).status === 0;
 
-describe.runIf(canDropRight)('a user who cannot give files away', () => {
+describe.runIf(canDropChown)('a user who cannot change the owner of a file', () => {
   let cwd: string;
-  const give = (name: string, uid: number, gid: number, mode = 0o660): void => {
+  const setOwnerAndMode = (name: string, uid: number, gid: number, mode = 0o660): void => {
     chownSync(join(cwd, name), uid, gid);
     chmodSync(join(cwd, name), mode);
   };
@@ -51,7 +59,7 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
 
   test('removes a token from their own file, which keeps its group and mode', async () => {
     const id = await addToken();
-    give('prod/admin.tokens', 0, SHARED_GROUP);
+    setOwnerAndMode('prod/admin.tokens', 0, SHARED_GROUP);
     await kvctlOk(`token remove prod/admin.pem ${id}`, { cwd, script });
     const expected = { uid: 0, gid: SHARED_GROUP, mode: 0o100_660 };
     expect(statSync(join(cwd, 'prod/admin.tokens'))).toMatchObject(expected);
@@ -63,7 +71,7 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
     ['group', 0, OTHER_GROUP],
   ])('changes no tokens if their file would lose its %s, but root does', async (_, uid, gid) => {
     const id = await addToken();
-    give('prod/admin.tokens', uid, gid);
+    setOwnerAndMode('prod/admin.tokens', uid, gid);
     await expectRefusal(`token remove prod/admin.pem ${id}`);
     await expectRefusal('token add prod/admin.pem');
     await kvctlOk(`token remove prod/admin.pem ${id}`, { cwd });
@@ -75,9 +83,9 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
     ['cert renew --new-ca --offline --in prod', 'n1'],
     ['cert add shop --role writer --in prod', 'ca'],
   ])('changes no file with `%s` if %s.pem would lose its owner', async (command, name) => {
-    give(`prod/${name}.pem`, SERVICE, SHARED_GROUP);
+    setOwnerAndMode(`prod/${name}.pem`, SERVICE, SHARED_GROUP);
     await expectRefusal(command);
-    give(`prod/${name}.pem`, 0, 0);
+    setOwnerAndMode(`prod/${name}.pem`, 0, 0);
   });
 
   test.each([
@@ -85,11 +93,11 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
     ["another user's file that everybody can read", SERVICE, OTHER_GROUP, 0o644],
   ])('changes certificates and tokens in %s', async (_, uid, gid, mode) => {
     await addToken();
-    for (const name of ['prod/ca.pem', 'prod/admin.tokens']) give(name, uid, gid, mode);
+    for (const name of ['prod/ca.pem', 'prod/admin.tokens']) setOwnerAndMode(name, uid, gid, mode);
     await kvctlOk('cert renew admin --in prod', { cwd, script });
     await kvctlOk('token add prod/admin.pem', { cwd, script });
     expect(statSync(join(cwd, 'prod/admin.tokens')).mode & 0o777).toBe(mode);
-    give('prod/ca.pem', 0, 0);
+    setOwnerAndMode('prod/ca.pem', 0, 0);
   });
 
   test("replaces a colleague's file if the colleague can read it through its group", async () => {
@@ -97,14 +105,14 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
       Number(execFileSync('id', [flag, 'nobody'], { encoding: 'utf8' })),
     );
     await addToken();
-    give('prod/admin.tokens', uid, gid);
+    setOwnerAndMode('prod/admin.tokens', uid, gid);
     await kvctlOk('token add prod/admin.pem', { cwd, script: `exec ${OPERATOR},${gid} "$@"` });
     expect(statSync(join(cwd, 'prod/admin.tokens'))).toMatchObject({ gid, mode: 0o100_660 });
   });
 
-  test('gives a new file of tokens the readers of its identity, as far as they may', async () => {
+  test('creates a private token file, whereas root copies the owner and mode of the identity file', async () => {
     const path = join(cwd, 'prod/admin.tokens');
-    give('prod/admin.pem', SERVICE, OTHER_GROUP, 0o640);
+    setOwnerAndMode('prod/admin.pem', SERVICE, OTHER_GROUP, 0o640);
     rmSync(path, { force: true });
     await addToken();
     expect(statSync(path)).toMatchObject({ uid: SERVICE, gid: OTHER_GROUP, mode: 0o100_640 });
@@ -113,7 +121,7 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
     expect(statSync(path)).toMatchObject({ uid: 0, gid: 0, mode: 0o100_600 });
   });
 
-  test('exports to any file, never widens its access, and warns if that narrows', async () => {
+  test('exports to any file, never widens access to it, and gets a warning if access narrows', async () => {
     await using cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
     const { endpoints } = cluster;
     for (const [uid, gid, mode, keptGid, keptMode, warns] of [
@@ -123,7 +131,7 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
       [0, OTHER_GROUP, 0o604, 0, 0o600, true],
     ] as const) {
       writeFileSync(join(cwd, 'keys.jsonl'), 'old');
-      give('keys.jsonl', uid, gid, mode);
+      setOwnerAndMode('keys.jsonl', uid, gid, mode);
       const { code, stderr } = await kvctl('export keys.jsonl', { cwd, script, endpoints });
       expect([code, stderr.includes('cannot keep the owner')]).toEqual([0, warns]);
       const expected = { size: 0, gid: keptGid, mode: 0o100_000 | keptMode };
@@ -131,11 +139,11 @@ describe.runIf(canDropRight)('a user who cannot give files away', () => {
     }
   });
 
-  test("takes over the position of another user's watch", async () => {
+  test("can resume a watch from another user's position file, which keeps its group and mode", async () => {
     await using cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
     const position = join(cwd, 'position');
     writeFileSync(position, '');
-    give('position', SERVICE, SHARED_GROUP);
+    setOwnerAndMode('position', SERVICE, SHARED_GROUP);
     const watch = startKvctl('watch --prefix a --resume position', {
       cwd,
       script,

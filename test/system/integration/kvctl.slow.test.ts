@@ -11,7 +11,8 @@ import { freePorts } from '../../support/ports.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes.
+// Runs the built kvctl as people do, on three real nodes, and checks its output and exit codes: 1
+// for a failure, 2 for wrong usage, 3 for an absent key, and 5 for an unavailable node.
 
 const CITY_KEY = 'city/{country}/{name}/{lat},{lng}';
 
@@ -35,12 +36,12 @@ const onCluster = (...args: string[]) => kvctl(args, options());
 const withInput = (input: string | Buffer, ...args: string[]) =>
   kvctl(args, { ...options(), input });
 
-async function bytesOf(...args: string[]): Promise<Buffer> {
+async function stdoutBytesOf(...args: string[]): Promise<Buffer> {
   const { stdout } = await kvctl(args, { ...options(), encoding: 'hex' });
   return Buffer.from(stdout, 'hex');
 }
 
-/** For commands that read no input. It saves the start of a process. */
+/** Runs kvctl in this process, which is faster. The command must read no input. */
 async function inProcess(args: readonly string[]): Promise<KvctlResult> {
   const written = { stdout: '', stderr: '' };
   for (const stream of ['stdout', 'stderr'] as const) {
@@ -60,13 +61,13 @@ async function inProcess(args: readonly string[]): Promise<KvctlResult> {
   }
 }
 
-/** Runs a script of bash that may call kvctl. */
+/** Runs a bash script that may call kvctl. */
 function inBash(script: string): Promise<KvctlResult> {
   const SCRIPT = `kvctl_command=("$@"); kvctl() { "\${kvctl_command[@]}" "$@"; }\n${script}`;
   return kvctl([], { ...options(), env: { SCRIPT }, script: 'exec bash -c "$SCRIPT" bash "$@"' });
 }
 
-async function shell(script: string): Promise<string> {
+async function stdoutOfBash(script: string): Promise<string> {
   return (await inBash(script)).stdout;
 }
 
@@ -99,15 +100,18 @@ describe('keys', () => {
       found: true,
       value: 'made',
       version,
-      receipt: { needed: 2, replicas: expect.arrayContaining([{ node: 'n1' }].map(partly)) },
+      receipt: {
+        needed: 2,
+        replicas: expect.arrayContaining([{ node: 'n1' }].map(objectContaining)),
+      },
     });
     expect((await onCluster('get', 'machine', '--with-version')).stdout).toBe(`${version}\tmade`);
   });
 
-  test('and values may be any bytes', async () => {
+  test('may contain any bytes, and so may their values', async () => {
     const value = Buffer.from([0, 255, 10, 13, 195]);
     expect((await withInput(value, 'put', '00ff', '--key-hex')).code).toBe(0);
-    expect(await bytesOf('get', '0x00FF', '--key-hex')).toEqual(value);
+    expect(await stdoutBytesOf('get', '0x00FF', '--key-hex')).toEqual(value);
     const json = await onCluster('get', '00ff', '--key-hex', '-o', 'json');
     expect(JSON.parse(json.stdout)).toMatchObject({
       key: { base64: 'AP8=' },
@@ -115,7 +119,7 @@ describe('keys', () => {
     });
     writeFileSync(file('value.bin'), value);
     expect((await onCluster('put', 'from-file', '--file', 'value.bin')).code).toBe(0);
-    expect(await bytesOf('get', 'from-file')).toEqual(value);
+    expect(await stdoutBytesOf('get', 'from-file')).toEqual(value);
   });
 
   test('are scanned in both directions, by prefix or range', async () => {
@@ -183,9 +187,9 @@ describe('a value', () => {
   test('can be piped in, and is refused if it is missing', async () => {
     await kv.put('piped', 'before');
     for (const nothing of ['</dev/null', '<&-']) {
-      expect(await shell(`kvctl put piped ${nothing} || echo $?`)).toBe('2\n');
+      expect(await stdoutOfBash(`kvctl put piped ${nothing} || echo $?`)).toBe('2\n');
     }
-    expect(await shell(': | kvctl put piped || echo $?')).toBe('2\n');
+    expect(await stdoutOfBash(': | kvctl put piped || echo $?')).toBe('2\n');
     expect(await kv.get('piped')).toBe('before');
     expect(await onCluster('put', 'piped')).toMatchObject({
       code: 2,
@@ -194,9 +198,9 @@ describe('a value', () => {
     expect((await withInput('sent', 'put', 'piped')).code).toBe(0);
     expect(await kv.get('piped')).toBe('sent');
     writeFileSync(file('value.txt'), 'redirected');
-    await shell('kvctl put piped < value.txt; printf sent | kvctl put piped/2');
+    await stdoutOfBash('kvctl put piped < value.txt; printf sent | kvctl put piped/2');
     expect(await kv.getMany(['piped', 'piped/2'])).toEqual(['redirected', 'sent']);
-    await shell('kvctl put piped -; kvctl put piped/2 ""');
+    await stdoutOfBash('kvctl put piped -; kvctl put piped/2 ""');
     expect(await kv.getMany(['piped', 'piped/2'])).toEqual(['', '']);
   });
 
@@ -206,13 +210,13 @@ describe('a value', () => {
       writeFileSync(file('list'), 'a 1\nb\nc 3\n');
       const loop = 'while read key value; do kvctl put list/$key $value >&2 || echo $key; done';
       for (const script of [`${loop} < list`, `cat list | ${loop}`]) {
-        expect(await shell(script)).toBe('b\n');
+        expect(await stdoutOfBash(script)).toBe('b\n');
         expect(await kv.getMany(['list/a', 'list/b', 'list/c'])).toEqual(['1', undefined, '3']);
       }
     },
   );
 
-  test('or a key that begins with - must follow --', async () => {
+  test('that begins with - must follow --', async () => {
     const refused = { code: 2, stdout: '', stderr: expect.stringContaining('goes after --') };
     for (const word of ['-Xmx512m', '-V', '--version', '-o']) {
       expect(await onCluster('put', 'dash', word)).toMatchObject(refused);
@@ -227,11 +231,11 @@ describe('a value', () => {
   });
 
   test.skipIf(process.platform === 'win32')(
-    'or a key on the command line must be UTF-8',
+    'on the command line must be UTF-8, and so must a key',
     async () => {
       await kv.put('n/\ufffd', 'stays');
       const refusals = "kvctl del $'n/\\xe9' 2>&1; kvctl put n $'\\xe9' 2>&1";
-      expect(await shell(refusals)).toMatch(/is not UTF-8.*--key-hex.*is not UTF-8/s);
+      expect(await stdoutOfBash(refusals)).toMatch(/is not UTF-8.*--key-hex.*is not UTF-8/s);
       expect(await kv.get('n/\ufffd')).toBe('stays');
     },
   );
@@ -294,6 +298,7 @@ describe('values that expire', () => {
 
 describe('del --prefix', () => {
   test('deletes all keys with that prefix, and no others', async () => {
+    // Enough keys for several pages of a scan.
     const keys = Array.from({ length: 2_100 }, (_, at) => `gone/${at}`);
     await kv.putMany([...keys, 'gone', 'gone0'].map((key) => [key, 'v'] as const));
     const { code, stdout } = await onCluster('del', '--prefix', 'gone/', '-o', 'json');
@@ -330,7 +335,7 @@ describe('an error', () => {
     [['import', 'x.json', '--key', '{'], '--key: '],
     [['put', 'x', 'y', '--file', 'z'], 'VALUE cannot be combined with --file'],
     [['put', 'x', 'y', '--ttl', '30'], 'a duration from 1ms to 3650d'],
-  ] as const)('in usage exits with 2: %j', async (args, message) => {
+  ] as const)('in the arguments %j gives exit code 2, and says %j', async (args, message) => {
     const { code, stdout, stderr } = await inProcess(args);
     expect({ code, stdout }).toEqual({ code: 2, stdout: '' });
     expect(stderr).toContain(message);
@@ -343,7 +348,7 @@ describe('an error', () => {
     expect(error).toMatchObject({ code: 'USAGE', message: "unknown option '--bogus'" });
   });
 
-  test('because no node is reachable exits with 5, and says whether a write may have taken effect', async () => {
+  test('from an unreachable cluster gives exit code 5, and says whether a write may have taken effect', async () => {
     const [port] = await freePorts(1);
     const endpoints = ['--endpoints', `127.0.0.1:${port}`, '--timeout', '1s'];
     const { code, stderr } = await onCluster('put', 'a', 'b', '-o', 'json', ...endpoints);
@@ -352,8 +357,8 @@ describe('an error', () => {
     expect((await onCluster('cluster', 'status', ...endpoints)).code).toBe(5);
   });
 
-  test('has no colours in a pipe, and help goes to stdout', async () => {
-    // In CI too, where colour libraries would otherwise colour pipes.
+  test('has no colors in a pipe, and help goes to stdout', async () => {
+    // In CI too, where color libraries would otherwise color pipes.
     const inCi = { ...options(), env: { CI: 'true' } };
     const { stderr } = await kvctl(['get', 'x', '--consistency', 'MOST'], inCi);
     const { code, stdout } = await kvctl(['import', '--help'], inCi);
@@ -392,7 +397,7 @@ describe('an error', () => {
   });
 });
 
-describe('import and export', () => {
+describe('in import and export,', () => {
   const require = createRequire(import.meta.url);
   let cities: Record<string, string>[];
 
@@ -401,7 +406,7 @@ describe('import and export', () => {
     cities = all.filter((_, at) => at % 40 === 0);
   });
 
-  test('lose no record while a node is killed and restarted', async () => {
+  test('no record is lost while a node is killed and restarted', async () => {
     const victim = cluster.node('n2');
     const half = Math.floor(cities.length / 2);
     const texts = cities.map((city) => JSON.stringify(city));
@@ -410,9 +415,9 @@ describe('import and export', () => {
       options(),
     );
     child.stdin.write(`[${texts.slice(0, half).join(',\n')},`);
-    // Not the last record that was sent, because its end is known only at the next comma.
+    // The comma after the last record tells the import that the record is complete.
     await eventually('half of the cities stored', async () => {
-      return (await kv.get(keyOf(cities[half - 1]))) !== undefined;
+      return (await kv.get(keyOfCity(cities[half - 1]))) !== undefined;
     });
     await victim.stop('SIGKILL');
     child.stdin.end(`${texts.slice(half).join(',\n')}]`);
@@ -429,9 +434,9 @@ describe('import and export', () => {
     const exported = await onCluster('export', '--prefix', 'city/', '--values', 'out.json');
     expect(exported.code).toBe(0);
     const back = JSON.parse(readFileSync(file('out.json'), 'utf8')) as Record<string, string>[];
-    expect(back.map(keyOf).sort()).toEqual(cities.map(keyOf).sort());
-    const byKey = new Map(back.map((city) => [keyOf(city), city]));
-    for (const city of cities) expect(byKey.get(keyOf(city))).toEqual(city);
+    expect(back.map(keyOfCity).sort()).toEqual(cities.map(keyOfCity).sort());
+    const byKey = new Map(back.map((city) => [keyOfCity(city), city]));
+    for (const city of cities) expect(byKey.get(keyOfCity(city))).toEqual(city);
   });
 
   test.each([
@@ -514,10 +519,10 @@ describe('import and export', () => {
     await onCluster('del', 'moved/a', 'moved/b');
     expect((await withInput(exported.stdout, 'import')).code).toBe(0);
     expect(await kv.get('moved/a')).toBe('text');
-    expect(await bytesOf('get', 'moved/b')).toEqual(Buffer.from([255, 0]));
+    expect(await stdoutBytesOf('get', 'moved/b')).toEqual(Buffer.from([255, 0]));
   });
 
-  test('of an unclear file nothing is stored, and the error names the option that helps', async () => {
+  test('nothing is stored from a file of unknown encoding, and the error names the option that helps', async () => {
     const rows = Array.from({ length: 20_000 }, (_, at) => `${at};x`).join('\r\n');
     writeFileSync(file('umlaut.csv'), Buffer.from(`Nr;Ort\r\n${rows}\r\nz;Z\u00fcrich`, 'latin1'));
     const plan = ['import', 'umlaut.csv', '--key', 'ort/{nr}', '--value', 'Ort', '--ttl', '1h'];
@@ -562,8 +567,8 @@ describe('import and export', () => {
   });
 });
 
-describe('the cluster', () => {
-  test('shows its members, its placement and its clocks', async () => {
+describe('kvctl', () => {
+  test('shows the members, the placement and the clocks of the cluster', async () => {
     const members = JSON.parse(
       (await onCluster('cluster', 'members', '-o', 'json')).stdout,
     ) as object[];
@@ -577,7 +582,7 @@ describe('the cluster', () => {
     expect((await onCluster('node', 'status', 'n2')).stdout).toMatch(/^node +n2 at /);
   });
 
-  test('explains a key: all copies, and why one of them wins', async () => {
+  test('explain shows all copies of a key, and which of them win', async () => {
     await kv.put('explained', 'value', { consistency: 'ALL' });
     const { code, stdout } = await onCluster('explain', 'explained', '-o', 'json');
     expect(code).toBe(0);
@@ -585,11 +590,11 @@ describe('the cluster', () => {
     expect(replicas).toHaveLength(3);
     expect(replicas[0]).toMatchObject({ result: 'found', valueBytes: 5, tombstone: false });
     expect(winners.sort()).toEqual(['n1', 'n2', 'n3']);
-    const ofOne = ['explain', 'explained', '--endpoints', cluster.node('n2').endpoint];
-    expect((await onCluster(...ofOne)).stdout).toMatch(
+    const throughN2 = ['explain', 'explained', '--endpoints', cluster.node('n2').endpoint];
+    expect((await onCluster(...throughN2)).stdout).toMatch(
       /^explained {2}partition \d+, as n2 sees it\n/,
     );
-    expect(JSON.parse((await onCluster(...ofOne, '-o', 'json')).stdout)).toHaveProperty(
+    expect(JSON.parse((await onCluster(...throughN2, '-o', 'json')).stdout)).toHaveProperty(
       'seenBy',
       'n2',
     );
@@ -613,13 +618,13 @@ describe('the cluster', () => {
     expect((await onCluster('cluster', 'status')).code).toBe(0);
   });
 
-  test('is measured, and compared with a bare echo server', async () => {
-    const little = ['--records', '50', '--operations', '200', '--in-flight', '16'];
+  test('bench measures the cluster, and compares it with a bare echo server', async () => {
+    const smallRun = ['--records', '50', '--operations', '200', '--in-flight', '16'];
     const { code, stdout } = await onCluster(
       'bench',
       '--workload',
       'F',
-      ...little,
+      ...smallRun,
       '--warmup',
       '1ms',
       '--echo',
@@ -657,10 +662,10 @@ describe.skipIf(process.platform === 'win32')('completion', () => {
   });
 });
 
-function keyOf(city: Record<string, string> | undefined): string {
+function keyOfCity(city: Record<string, string> | undefined): string {
   return `city/${city?.['country']}/${city?.['name']}/${city?.['lat']},${city?.['lng']}`;
 }
 
-function partly(shape: object): unknown {
+function objectContaining(shape: object): unknown {
   return expect.objectContaining(shape);
 }

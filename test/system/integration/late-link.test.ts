@@ -21,7 +21,7 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 /**
  * A proxy to `endpoint` that accepts a connection, calls `onAccepted`, and only then forwards data.
  */
-async function lateProxy(endpoint: string, onAccepted: () => void) {
+async function startProxy(endpoint: string, onAccepted: () => void) {
   const [host, port] = endpoint.split(':');
   const sockets = new Set<Socket>();
   const keep = (socket: Socket): Socket => {
@@ -45,10 +45,10 @@ async function lateProxy(endpoint: string, onAccepted: () => void) {
   };
 }
 
-test('a slow connection is not taken for a wrong clock, so a later write wins', async () => {
+test('the SDK does not mistake a slow connection for a clock offset, so a later write wins', async () => {
   // This clock advances only while connecting, so that a busy machine cannot change the result.
   let monotonicMs = 0;
-  using proxy = await lateProxy(node, () => {
+  using proxy = await startProxy(node, () => {
     monotonicMs += 600;
   });
   const ports = {
@@ -56,15 +56,15 @@ test('a slow connection is not taken for a wrong clock, so a later write wins', 
     timers: systemTimers,
     random: systemRandom,
   };
-  await using late = await connectThrough(proxy.endpoint, {
+  await using slowToConnect = await connectThrough(proxy.endpoint, {
     ...ports,
     linker: createGrpcLinker(ports),
   });
-  await using prompt = await connect(node);
-  const first = await late.put('k', 'first');
+  await using direct = await connect(node);
+  const first = await slowToConnect.put('k', 'first');
   const afterwards = { wallMs: Date.now(), logical: 1, writerHi: 0, writerLo: 1 };
   expect(first.version.wallMs).toBeLessThanOrEqual(afterwards.wallMs);
-  const second = await prompt.put('k', 'second', { version: afterwards });
+  const second = await direct.put('k', 'second', { version: afterwards });
   expect(second.shadowedBy).toBeUndefined();
-  expect(await late.get('k')).toBe('second');
+  expect(await slowToConnect.get('k')).toBe('second');
 });

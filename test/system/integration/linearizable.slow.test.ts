@@ -10,7 +10,8 @@ import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// Uses LINEARIZABLE commands on three real nodes, from several processes at once.
+// Uses LINEARIZABLE commands on three real nodes, from several processes at once. kvctl exits with
+// 2 for wrong usage, 3 for an absent key, 4 for a failed condition, and 6 for a held lock.
 
 const NO_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 const run = promisify(execFile);
@@ -77,7 +78,7 @@ describe('compare-and-set', () => {
     });
   });
 
-  test('of several processes loses no increment while a node is killed', async () => {
+  test('loses no increment of four concurrent processes while a node is killed', async () => {
     const script = `
       import { connect } from 'quorate';
       const kv = await connect(process.argv[1]);
@@ -91,21 +92,25 @@ describe('compare-and-set', () => {
         run(process.execPath, ['--input-type=module', '-e', script, endpoints]),
       ),
     );
-    await eventually('they have begun', async () => (await kv.counter('visits').get()) > 20);
+    await eventually(
+      'the processes have begun',
+      async () => (await kv.counter('visits').get()) > 20,
+    );
     await cluster.node('n3').stop('SIGKILL');
     const sums = (await counting).map(({ stdout }) => Number(stdout));
     cluster.node('n3').launch();
     await cluster.ready();
-    expect(Math.max(...sums)).toBe(320);
-    expect(await kv.counter('visits').get()).toBe(320);
+    expect(Math.max(...sums)).toBe(4 * 80);
+    expect(await kv.counter('visits').get()).toBe(4 * 80);
     const left = await kv.get('visits', { consistency: 'ALL' });
     expect(left).toBe('320');
   });
 
-  test('of unknown outcome can be asked for later, and the answer is true', async () => {
+  test('that timed out has an outcome that kvctl later reports correctly', async () => {
+    // The delay is longer than the timeout, so every outcome is unknown at first.
     const impatient = kv.with({ timeoutMs: 250 });
     await setFaults({ delayMs: 400 });
-    const ends = await Promise.all(
+    const errors = await Promise.all(
       Array.from({ length: 8 }, (_, at) =>
         impatient.cas(`late/${at}`, { expect: 'absent' }, 'there').catch((error: unknown) => error),
       ),
@@ -113,13 +118,13 @@ describe('compare-and-set', () => {
     await setFaults({ delayMs: 2_000 });
     const early = await onCluster(
       'outcome',
-      (ends[0] as KvError).requestId ?? '',
+      (errors[0] as KvError).requestId ?? '',
       '--timeout',
       '1s',
     );
     expect(early.stderr).toContain('It may have taken effect');
     await setFaults({});
-    for (const [at, error] of ends.entries()) {
+    for (const [at, error] of errors.entries()) {
       const { outcome, requestId } = error as KvError;
       expect(outcome).toBe('unknown');
       const { code, stdout } = await onCluster('outcome', requestId ?? '', '-o', 'json');
@@ -183,7 +188,7 @@ describe('kvctl lock', () => {
       expect(await onCluster('lock', 'y', '--wait', none, '--', 'true')).toMatchObject(refused);
     }
     const waiter = startOnCluster('lock', 'y', '--', 'echo', 'mine');
-    await eventually('the waiting is told', () => waiter.output.stderr.includes('\n'));
+    await eventually('the waiter says that it waits', () => waiter.output.stderr.includes('\n'));
     expect(waiter.output.stderr).toMatch(
       /^waiting for lock y: held by the first since .*, expires 1 min after/,
     );
@@ -213,10 +218,10 @@ describe('kvctl elect', () => {
   test('elects a new leader after the old one is killed, and at once if it resigns', async () => {
     const observer = startOnCluster('elect', 'chief', '--observe', '-o', 'raw');
     const seen = () => observer.output.stdout;
-    const stand = (as: string) => startOnCluster('elect', 'chief', '--as', as, '--ttl', '5s');
-    const a = stand('a');
+    const campaign = (as: string) => startOnCluster('elect', 'chief', '--as', as, '--ttl', '5s');
+    const a = campaign('a');
     await eventually('a leads', () => seen().includes('leader\ta'));
-    const [b, c] = [stand('b'), stand('c')];
+    const [b, c] = [campaign('b'), campaign('c')];
     a.child.kill('SIGKILL');
     await eventually('another leads', () => /leader\t[bc]/.test(seen()));
     const [first, second] = seen().includes('leader\tb') ? [b, c] : [c, b];

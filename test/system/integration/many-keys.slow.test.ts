@@ -28,17 +28,17 @@ beforeEach(async () => {
   await Promise.all(Object.keys(await contentsOf(kv)).map((key) => kv.delete(key)));
 });
 
-/** Starts the words after `kvctl` through a shell, in the folder of the test. */
+/** Starts kvctl with these arguments through a shell, in the folder of the test. */
 function start(words: string, { endpoints } = cluster) {
   const args = ['--endpoints', endpoints.join(), '--timeout', '20s'];
   return startKvctl(args, { cwd: cluster.folder, script: `exec "$@" ${words}` });
 }
 
-function inShell(words: string, to = cluster) {
+function runKvctl(words: string, to = cluster) {
   return start(words, to).ended;
 }
 
-function save(name: string, ...records: unknown[]): void {
+function writeJsonLines(name: string, ...records: unknown[]): void {
   writeFileSync(join(cluster.folder, name), records.map((one) => JSON.stringify(one)).join('\n'));
 }
 
@@ -49,22 +49,28 @@ async function lifetimeMs(key: string): Promise<number | undefined> {
   return entry?.expiresAtMs && entry.expiresAtMs - entry.version.wallMs;
 }
 
-describe('--dry-run lists the changes and makes none, and the command then counts them', () => {
+describe('--dry-run', () => {
   const BEFORE = { 'k/a': 'old', 'k/b': 'old' };
   const AFTER = { 'k/a': 'new', 'k/c': 'new' };
-  const ALL_THREE = 'overwrite\tk/a\ndelete\tk/b\ncreate\tk/c\n';
-  const BOTH = 'delete\tk/a\ndelete\tk/b\n';
+  const THREE_CHANGES = 'overwrite\tk/a\ndelete\tk/b\ncreate\tk/c\n';
+  const TWO_DELETES = 'delete\tk/a\ndelete\tk/b\n';
 
   beforeAll(async () => {
     const [a, c] = Object.entries(AFTER).map(([key, value]) => ({ key, value }));
-    save('entries', a, { key: 'k/b', value: 'late', expiresAt: '2020-01-01T00:00Z' }, c);
-    save('operations', { op: 'put', ...a }, { op: 'del', key: 'k/b' }, { op: 'put', ...c });
+    writeJsonLines('entries', a, { key: 'k/b', value: 'late', expiresAt: '2020-01-01T00:00Z' }, c);
+    writeJsonLines(
+      'operations',
+      { op: 'put', ...a },
+      { op: 'del', key: 'k/b' },
+      { op: 'put', ...c },
+    );
     await kv.putMany(Object.entries(AFTER));
-    await inShell('backup after');
+    await runKvctl('backup after');
   });
 
   test.each([
-    ['restore after --replace', ALL_THREE, /2 written, 1 deleted/, AFTER],
+    // The command, the output of its dry run, the output of its real run, and the keys after that.
+    ['restore after --replace', THREE_CHANGES, /2 written, 1 deleted/, AFTER],
     [
       'restore after --missing',
       'create\tk/c\n',
@@ -77,29 +83,35 @@ describe('--dry-run lists the changes and makes none, and the command then count
       /1 written, 0 deleted/,
       { ...BEFORE, 'k/a': 'new' },
     ],
-    ['batch operations', ALL_THREE, /2 keys written, 1 deleted/, AFTER],
-    ['transact operations', ALL_THREE, /written +2\ndeleted +1/, AFTER],
+    ['batch operations', THREE_CHANGES, /2 keys written, 1 deleted/, AFTER],
+    ['transact operations', THREE_CHANGES, /written +2\ndeleted +1/, AFTER],
     [
       'import entries',
       'overwrite\tk/a\ncreate\tk/c\n',
       /stored +2\n.*had expired +1/s,
       { ...BEFORE, ...AFTER },
     ],
-    ['del --prefix k/', BOTH, /deleted +2/, {}],
-    ['del k/a k/b', BOTH, /2 keys deleted/, {}],
-  ])('kvctl %s', async (words, changes, counts, contents) => {
-    await kv.putMany(Object.entries(BEFORE));
-    expect(await inShell(`${words} --dry-run -o raw`)).toMatchObject({ code: 0, stdout: changes });
-    expect(await contentsOf(kv)).toEqual(BEFORE);
-    const { code, stdout, stderr } = await inShell(words);
-    expect([code, stdout + stderr]).toEqual([0, expect.stringMatching(counts)]);
-    expect(await contentsOf(kv)).toEqual(contents);
-  });
+    ['del --prefix k/', TWO_DELETES, /deleted +2/, {}],
+    ['del k/a k/b', TWO_DELETES, /2 keys deleted/, {}],
+  ])(
+    'of kvctl %s lists the changes without making them, and the real run counts them',
+    async (words, changes, counts, contents) => {
+      await kv.putMany(Object.entries(BEFORE));
+      expect(await runKvctl(`${words} --dry-run -o raw`)).toMatchObject({
+        code: 0,
+        stdout: changes,
+      });
+      expect(await contentsOf(kv)).toEqual(BEFORE);
+      const { code, stdout, stderr } = await runKvctl(words);
+      expect([code, stdout + stderr]).toEqual([0, expect.stringMatching(counts)]);
+      expect(await contentsOf(kv)).toEqual(contents);
+    },
+  );
 });
 
 test('the dry run of an interrupted import lists what is left, and keeps its files', async () => {
   const first = { key: 'done', value: '1' };
-  save('half', first, { key: 'left', value: '2' }, { key: 'bad' });
+  writeJsonLines('half', first, { key: 'left', value: '2' }, { key: 'bad' });
   const [path, rejects] = [join(cluster.folder, 'half'), join(cluster.folder, 'rejects')];
   const input = identifyInput('half', statSync(path));
   const byte = JSON.stringify(first).length + 1;
@@ -112,19 +124,22 @@ test('the dry run of an interrupted import lists what is left, and keeps its fil
   });
   writeFileSync(rejects, 'earlier\n');
   const words = 'import half --rejects rejects';
-  expect(await inShell(`${words} --dry-run -o raw`)).toMatchObject({
+  expect(await runKvctl(`${words} --dry-run -o raw`)).toMatchObject({
     code: 1,
     stdout: 'create\tleft\n',
   });
   expect(readFileSync(rejects, 'utf8')).toBe('earlier\n');
-  await inShell(words);
+  await runKvctl(words);
   expect(await contentsOf(kv)).toEqual({ left: '2' });
 });
 
 test('the dry run of a transaction that is too large fails as the transaction does', async () => {
-  save('large', ...['a', 'b'].map((key) => ({ op: 'put', key, value: 'x'.repeat(600_000) })));
-  const real = await inShell('transact large');
-  expect([real.code, await inShell('transact large --dry-run')]).toEqual([2, real]);
+  writeJsonLines(
+    'large',
+    ...['a', 'b'].map((key) => ({ op: 'put', key, value: 'x'.repeat(600_000) })),
+  );
+  const real = await runKvctl('transact large');
+  expect([real.code, await runKvctl('transact large --dry-run')]).toEqual([2, real]);
 });
 
 test('a batch that is interrupted while it waits for input says what it has done', async () => {
@@ -138,36 +153,36 @@ test('a batch that is interrupted while it waits for input says what it has done
 
 test('a restore of keys that were deleted before the backup deletes nothing, and says where they are', async () => {
   await kv.putMany(Object.entries({ 'order/1': 'a', other: 'b' }));
-  await inShell('backup orders');
+  await runKvctl('backup orders');
   await kv.delete('order/1');
-  await inShell('backup orders');
+  await runKvctl('backup orders');
   await kv.put('order/2', 'since');
-  const { code, stderr } = await inShell('restore orders --prefix order/ --replace');
+  const { code, stderr } = await runKvctl('restore orders --prefix order/ --replace');
   expect([code, await kv.get('order/2')]).toEqual([2, 'since']);
-  await inShell(`restore orders --prefix order/ --missing ${/--at \S+/.exec(stderr)?.[0]}`);
+  await runKvctl(`restore orders --prefix order/ --missing ${/--at \S+/.exec(stderr)?.[0]}`);
   expect(await kv.getMany(['order/1', 'order/2'])).toEqual(['a', 'since']);
 });
 
 test('a restore into a new cluster that programs have used says so, and what each choice costs', async () => {
   await kv.put('counter', '1000');
-  await inShell('backup counters');
-  await using anew = await ProcessCluster.start(1);
-  await using program = await connect({ endpoints: anew.endpoints, timeoutMs: 20_000 });
+  await runKvctl('backup counters');
+  await using newCluster = await ProcessCluster.start(1);
+  await using program = await connect({ endpoints: newCluster.endpoints, timeoutMs: 20_000 });
   await program.putMany(Object.entries({ counter: '1', 'order/1': 'new' }));
-  const { code, stderr } = await inShell('restore counters', anew);
+  const { code, stderr } = await runKvctl('restore counters', newCluster);
   expect(code).toBe(4);
   expect(stderr).toMatch(/re-created, applications have written.*Stop the applications/s);
   expect(stderr).toContain('rolls back 1 key ("counter"), and deletes 1 key ("order/1")');
   expect(stderr).toMatch(/--missing .*does not restore 1 key \("counter"\)/);
 });
 
-describe('the line of import.md', () => {
+describe('the command in import.md', () => {
   const page = readFileSync(join(ROOT, 'cli/import.md'), 'utf8');
 
   async function importAsShown(file: string, ...records: unknown[]) {
-    save(file, ...records);
+    writeJsonLines(file, ...records);
     const line = page.split('\n').find((one) => one.startsWith(`kvctl import ${file} `));
-    const { code, stdout, stderr } = await inShell(`${line?.slice('kvctl '.length)} -o json`);
+    const { code, stdout, stderr } = await runKvctl(`${line?.slice('kvctl '.length)} -o json`);
     return { code, stderr, ...(JSON.parse(stdout) as object) };
   }
 
@@ -212,7 +227,7 @@ describe('the line of import.md', () => {
     expect(await lifetimeMs('after')).toBe(600_000);
   });
 
-  test('imports the exports of etcd and Consul, and none gets a warning, as our own does not', async () => {
+  test('imports the exports of etcd and Consul, and that of kvctl, without a warning', async () => {
     const kvs = [{ key: base64('etcd'), version: 1, value: base64('v') }];
     const quiet = { code: 0, stored: 1, stderr: '' };
     const etcd = { header: { revision: 2 }, kvs, count: 1 };
@@ -220,7 +235,7 @@ describe('the line of import.md', () => {
     const consul = [{ key: 'consul', flags: 0, value: base64('v') }];
     expect(await importAsShown('consul.json', consul)).toMatchObject(quiet);
     expect(await contentsOf(kv)).toEqual({ etcd: 'v', consul: 'v' });
-    await inShell('export own.csv');
-    expect(await inShell('import own.csv')).toMatchObject({ code: 0, stderr: '' });
+    await runKvctl('export own.csv');
+    expect(await runKvctl('import own.csv')).toMatchObject({ code: 0, stderr: '' });
   });
 });

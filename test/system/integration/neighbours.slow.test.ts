@@ -13,20 +13,20 @@ import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.
 import { asMessage, frameOf, RawConnection, statusOf } from '../../support/raw-calls.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
 
-// No client pays for another one. A quiet client works beside each neighbour in turn. None of its
-// calls may fail or wait for memory, and the neighbour must leave nothing behind.
+// One client must not harm another. A quiet client works beside each kind of disruptive neighbor.
+// None of its calls may fail or wait for memory, and the neighbor must leave nothing behind.
 
 /** Long enough that the speed of the machine decides nothing. */
 const TIMEOUT = { timeoutMs: 60_000 };
 const LARGE = 'x'.repeat(1_000_000);
-/** Large enough to be counted, so that it could be made to wait. */
+/** Large enough to count against a node's memory budget, so that its calls could have to wait. */
 const SMALL = Buffer.alloc(2_000, 's');
 const STORED = Array.from({ length: 30 }, (_, i) => `quiet/stored/${String(i).padStart(2, '0')}`);
 
 let cluster: ProcessCluster;
 let quiet: Awaited<ReturnType<typeof open>>;
 let rounds = 0;
-/** What the present neighbour has opened. */
+/** Functions that close what the current neighbor has opened. */
 const closers: (() => unknown)[] = [];
 
 const open = () => connect({ endpoints: cluster.endpoints, codec: bytesCodec, ...TIMEOUT });
@@ -35,16 +35,17 @@ function times<T>(count: number, make: (i: number) => T): T[] {
   return Array.from({ length: count }, (_, i) => make(i));
 }
 
-function raw(endpoint: string): RawConnection {
+function openRaw(endpoint: string): RawConnection {
   const connection = new RawConnection(endpoint);
   closers.push(() => connection.session.destroy());
   return connection;
 }
 
-/** So many connections to each node. */
-const crowd = (count: number) => cluster.endpoints.flatMap((at) => times(count, () => raw(at)));
+/** Opens `count` connections to each node. */
+const openRawToEach = (count: number) =>
+  cluster.endpoints.flatMap((at) => times(count, () => openRaw(at)));
 
-async function sdk() {
+async function openSdk() {
   const kv = await open();
   closers.push(() => kv.close());
   return kv;
@@ -74,10 +75,13 @@ const forwardedGet = asMessage(
   v1.ForwardRequest.encode({ node: 'n2', method: KV_SERVICE.get.path, request: unaryGet }).finish(),
 );
 
-/** Each begins to disturb, and resolves once it does. It may return what to await before it leaves. */
-const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>> = {
+/**
+ * Each function starts a disturbance, and resolves once it is in effect. It may return a function
+ * that the test awaits before it closes the neighbor's connections.
+ */
+const NEIGHBORS: Record<string, () => Promise<(() => Promise<unknown>) | void>> = {
   async 'an idle crowd'() {
-    const idle = crowd(60);
+    const idle = openRawToEach(60);
     await Promise.all(idle.map((one) => once(one.channel(Buffer.of()), 'response')));
     await eventually('the last has the window of the first', () =>
       idle.every(({ session }) => session.remoteSettings.initialWindowSize === 1024 * 1024),
@@ -85,15 +89,15 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
   },
 
   async 'slow readers'() {
-    for (const one of crowd(4)) one.channel(gets);
-    for (const one of crowd(1))
+    for (const one of openRawToEach(4)) one.channel(gets);
+    for (const one of openRawToEach(1))
       times(20, () => one.call(KV_SERVICE.get.path).end(asMessage(unaryGet)));
     await untilAll('answers wait', (has) => has.bufferBytes >= 10e6 && has.callBytes === 0);
   },
 
   async 'slow senders'() {
-    for (const one of crowd(10)) one.channel(put(1).subarray(0, -1));
-    for (const one of crowd(2))
+    for (const one of openRawToEach(10)) one.channel(put(1).subarray(0, -1));
+    for (const one of openRawToEach(2))
       one.call(KV_SERVICE.put.path).write(asMessage(unaryPut).subarray(0, 50_000));
     await untilAll('parts wait', ({ bufferBytes }) => bufferBytes >= 12e6);
   },
@@ -103,7 +107,7 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
     proxy.requestDelayMs = proxy.responseDelayMs = 40;
     closers.push(() => proxy[Symbol.dispose]());
     const ended = times(3, () => {
-      const channel = raw(proxy.endpoint).channel(frameOf({ ...get, id: 1 }));
+      const channel = openRaw(proxy.endpoint).channel(frameOf({ ...get, id: 1 }));
       return statusOf(channel.end(Buffer.concat(times(6, (i) => put(100 + i)))));
     });
     return async () => expect(await Promise.all(ended)).toEqual([0, 0, 0]);
@@ -112,7 +116,7 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
   async 'large values'() {
     const before = await counters();
     const leaving = new AbortController();
-    const clients = await Promise.all(times(2, sdk));
+    const clients = await Promise.all(times(2, openSdk));
     const working = clients.flatMap((kv, client) =>
       times(8, async (i) => {
         while (!leaving.signal.aborted)
@@ -129,7 +133,7 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
   },
 
   async 'calls that are cancelled or too late'() {
-    const connection = raw(cluster.node('n1').endpoint);
+    const connection = openRaw(cluster.node('n1').endpoint);
     const forward = (headers = {}) => connection.call(CLUSTER_SERVICE.forward.path, headers);
     const late = times(100, async () => {
       const call = forward({ 'grpc-timeout': '50m' });
@@ -145,7 +149,8 @@ const NEIGHBOURS: Record<string, () => Promise<(() => Promise<unknown>) | void>>
     });
     await Promise.all(abandoned);
     const cancelled = v1.CallFrame.encode({ cancelled: times(20, (i) => i + 1) }).finish();
-    for (const one of crowd(1)) one.channel(Buffer.concat([gets, asMessage(cancelled)])).resume();
+    for (const one of openRawToEach(1))
+      one.channel(Buffer.concat([gets, asMessage(cancelled)])).resume();
     return async () => {
       // While their connections are still open.
       await untilAll('nothing is held', (has) => has.callBytes + has.bufferBytes === 0);
@@ -188,18 +193,21 @@ async function quietRound(): Promise<void> {
   expect(keys).toEqual(STORED);
 }
 
-test.each(Object.entries(NEIGHBOURS))('a quiet client beside %s', async (_, disturb) => {
-  try {
-    const end = await disturb();
-    for (let i = 0; i < 5; i++) await quietRound();
-    await end?.();
-  } finally {
-    await Promise.all(closers.splice(0).map(async (close) => close()));
-  }
-  await untilAll(
-    'only the quiet client is left, and nothing is held',
-    ({ clients, callBytes, bufferBytes }) =>
-      callBytes + bufferBytes === 0 && clients.length === 1 && clients[0]?.inFlight === 0,
-  );
-  expect((await counters()).map(({ clients }) => clients[0]?.waits)).toEqual([0, 0, 0]);
-});
+test.each(Object.entries(NEIGHBORS))(
+  'a quiet client neither fails nor waits beside %s',
+  async (_, disturb) => {
+    try {
+      const end = await disturb();
+      for (let i = 0; i < 5; i++) await quietRound();
+      await end?.();
+    } finally {
+      await Promise.all(closers.splice(0).map(async (close) => close()));
+    }
+    await untilAll(
+      'only the quiet client is left, and nothing is held',
+      ({ clients, callBytes, bufferBytes }) =>
+        callBytes + bufferBytes === 0 && clients.length === 1 && clients[0]?.inFlight === 0,
+    );
+    expect((await counters()).map(({ clients }) => clients[0]?.waits)).toEqual([0, 0, 0]);
+  },
+);

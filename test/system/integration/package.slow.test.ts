@@ -16,7 +16,7 @@ const ENTRIES = Object.values(MANIFEST.exports).map(({ types }) => normalize(typ
 describe('the package that npm pack makes', () => {
   let files: string[];
   let bytes: number;
-  /** A folder with only these files, and the dependencies. */
+  /** The unpacked package, with a link to the dependencies. */
   let copy: string;
   const read = (file: string): string => readFileSync(join(copy, file), 'utf8');
 
@@ -38,7 +38,7 @@ describe('the package that npm pack makes', () => {
     symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'), 'junction');
   });
 
-  test('contains only code, the proto file, pages, examples, files to deploy, licence and manifest', () => {
+  test('contains only code, the proto file, pages, examples, files to deploy, license and manifest', () => {
     const superfluous = files.filter(
       (file) =>
         !/^dist\/(?:src|cli|cluster|bundle)\/.*\.(?:c?js|d\.c?ts)$|\.md$/.test(file) &&
@@ -63,6 +63,7 @@ describe('the package that npm pack makes', () => {
     expect(files).toEqual(expect.arrayContaining(needed));
   });
 
+  // A budget, so that the package does not grow unnoticed.
   test('has at most 1,180 files and 8.5 MB of its own', () => {
     expect(files.length).toBeLessThanOrEqual(1_180);
     expect(bytes).toBeLessThanOrEqual(8_500_000);
@@ -74,7 +75,7 @@ describe('the package that npm pack makes', () => {
     ['the gateway', ['dist/cli/gateway/serve-gateway.js']],
     ['the local cluster', ['dist/cli/kvctl.js', 'dev', 'cluster', 'help']],
     ...Object.values(MANIFEST.exports).map((entry) => [entry.default, [entry.default]] as const),
-  ])('has all modules of %s', (_, args) => {
+  ])('has every module that is needed to load %s', (_, args) => {
     const { status, stderr } = spawnSync(process.execPath, args, { cwd: copy, encoding: 'utf8' });
     expect({ status, stderr }).toEqual({ status: 0, stderr: '' });
   });

@@ -14,5 +14,6 @@ test.runIf(canUnshare)('a command is ended although /proc shows another PID name
     await group.terminate(5_000);
     process.exit((await group.ended).code);`;
   const args = [...UNSHARE, process.execPath, '--input-type=module', '-e', script];
+  // 143 is the exit code after SIGTERM.
   expect(spawnSync('unshare', args).status).toBe(143);
 });

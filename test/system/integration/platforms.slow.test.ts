@@ -28,7 +28,7 @@ test('on Windows, the local cluster starts nothing, and points to WSL and kvctl 
   expect(await runOn('win32', '--help')).toMatchObject({ code: 0 });
 });
 
-test('a missing ps is named as the problem', async () => {
+test('on macOS without ps, the local cluster says that it needs that program', async () => {
   const { code, stderr } = await runOn('darwin');
   expect(`${code} ${stderr}`).toMatch(/^1 .*needs the program ps/);
 });

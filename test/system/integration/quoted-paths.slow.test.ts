@@ -1,3 +1,6 @@
+// Some environment files keep the quotes of `QUORATE_DATA="/volume"`. The path is then relative,
+// and a node would store its data outside the volume.
+
 import { mkdirSync, readdirSync, realpathSync, renameSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
@@ -28,25 +31,27 @@ test('an embedded node refuses a new folder with literal quotes', async () => {
   await expect(starting).rejects.toThrow('data: the path has literal quotes');
 });
 
-test('a node still serves the data that it has stored under quotes, and its advice works', async () => {
+test('a node still serves an existing folder whose path has quotes, and its advice to move the folder works', async () => {
   const cwd = tempFolder();
   const endpoints = [`127.0.0.1:${(await freePorts(1))[0]}`];
   /** Returns the output of the command, followed by the log of the node. */
   const runWithNode = async (data: string, command: string): Promise<string> => {
     const node = startKvctl(`${SERVE}${endpoints[0]}`, { cwd, env: { QUORATE_DATA: data } });
     onTestFinished(() => void node.child.kill('SIGKILL'));
-    await eventually('it has started', () => node.output.stderr.includes('node.started'));
+    await eventually('the node has started', () => node.output.stderr.includes('node.started'));
     const output = await kvctlOk(`${command} --timeout 30s`, { endpoints });
     node.child.kill();
     return output + (await node.ended).stderr;
   };
   const volume = join(cwd, 'volume');
-  const [quoted, stray] = [`"${volume}"`, join(cwd, `"${volume}"`)];
-  mkdirSync(stray, { recursive: true });
+  const [quoted, quotedFolder] = [`"${volume}"`, join(cwd, `"${volume}"`)];
+  mkdirSync(quotedFolder, { recursive: true });
   await runWithNode(`./${quoted}`, 'put greeting hello');
   const output = await runWithNode(quoted, 'get greeting');
   expect(output).toMatch(/^hello.*"warn".*QUORATE_DATA: the quotes are part/s);
-  expect(output).toContain(JSON.stringify(`so it means ${realpathSync(stray)}`).slice(1, -1));
-  renameSync(stray, volume);
+  expect(output).toContain(
+    JSON.stringify(`so it means ${realpathSync(quotedFolder)}`).slice(1, -1),
+  );
+  renameSync(quotedFolder, volume);
   expect(await runWithNode(volume, 'get greeting')).toMatch(/^hello(?!.*quotes)/s);
 });

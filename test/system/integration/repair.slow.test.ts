@@ -11,20 +11,21 @@ import { eventually } from '../../support/eventually.js';
 import { kvctl, type KvctlResult } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
-// Checks that three real nodes find, report and repair differences.
+// Checks that three real nodes find, report and repair differences. kvctl exits with 8 if replicas
+// differ, and with 5 if a node is unavailable. The tests of each group share one cluster, in order.
 
 const KEYS = Array.from({ length: 300 }, (_, at) => `key/${at}`);
 
 /** A cluster, and kvctl with its endpoints. */
-class Bench implements AsyncDisposable {
+class Fixture implements AsyncDisposable {
   private constructor(
     readonly cluster: ProcessCluster,
     readonly kv: Kv<string>,
   ) {}
 
-  static async start(settings: string[] = [], nodes = 3): Promise<Bench> {
+  static async start(settings: string[] = [], nodes = 3): Promise<Fixture> {
     const cluster = await ProcessCluster.start(nodes, settings);
-    return new Bench(cluster, await connect({ endpoints: cluster.endpoints }));
+    return new Fixture(cluster, await connect({ endpoints: cluster.endpoints }));
   }
 
   run(...args: string[]): Promise<KvctlResult> {
@@ -49,29 +50,29 @@ class Bench implements AsyncDisposable {
 }
 
 describe('a difference between replicas', () => {
-  let bench: Bench;
+  let fixture: Fixture;
 
   beforeAll(async () => {
     // Nodes must not compare their data by themselves during the test.
-    bench = await Bench.start(['--anti-entropy-ms', '86400000']);
-    await bench.kv.putMany(
+    fixture = await Fixture.start(['--anti-entropy-ms', '86400000']);
+    await fixture.kv.putMany(
       KEYS.map((key) => [key, 'as written'] as const),
       { consistency: 'ALL' },
     );
   });
 
   afterAll(async () => {
-    await bench[Symbol.asyncDispose]();
+    await fixture[Symbol.asyncDispose]();
   });
 
   test('is found by verify, which shows the key and all its copies', async () => {
-    expect(await bench.run('verify')).toMatchObject({
+    expect(await fixture.run('verify')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/^All replicas of all keys are equal\./),
     });
-    const n3 = bench.cluster.node('n3');
+    const n3 = fixture.cluster.node('n3');
     await n3.stop('SIGKILL');
-    const store = await createLevelStoreOpener(join(bench.cluster.folder, 'n3')).open();
+    const store = await createLevelStoreOpener(join(fixture.cluster.folder, 'n3')).open();
     const batch = store.batch();
     batch.del(recordKey(Buffer.from('key/7')));
     const version = { wallMs: 1_700_000_000_000, logical: 0, writerHi: 1, writerLo: 2 };
@@ -84,10 +85,10 @@ describe('a difference between replicas', () => {
     await batch.commit({ sync: true });
     await store.close();
     n3.launch();
-    await bench.cluster.ready();
+    await fixture.cluster.ready();
     await eventually('n3 has its trees', async () => (await n3.status()).repair.treesReady);
 
-    const verify = await bench.run('verify', '-o', 'json');
+    const verify = await fixture.run('verify', '-o', 'json');
     expect(verify.code).toBe(8);
     const { differences, ...found } = JSON.parse(verify.stdout) as {
       differences: { key: string; replicas: { node: string; result: string }[] }[];
@@ -105,7 +106,7 @@ describe('a difference between replicas', () => {
     expect(holdsOf('key/8')).toMatchObject({
       n3: { result: 'found', writtenAt: '2023-11-14T22:13:20.000Z' },
     });
-    expect(await bench.run('verify')).toMatchObject({
+    expect(await fixture.run('verify')).toMatchObject({
       code: 8,
       stdout: expect.stringMatching(/n3 +older value +2023-11-14T22:13:20.000Z/),
       stderr: expect.stringContaining('replicas differ on 2 keys [DIFFERS]'),
@@ -113,7 +114,7 @@ describe('a difference between replicas', () => {
   });
 
   test('is repaired by repair, which reports what it did', async () => {
-    const repair = await bench.run('repair', '--node', 'n1', '-o', 'json');
+    const repair = await fixture.run('repair', '--node', 'n1', '-o', 'json');
     expect(repair.code).toBe(0);
     const rows = JSON.parse(repair.stdout) as { peer: string }[];
     expect(rows.find(({ peer }) => peer === 'n3')).toMatchObject({
@@ -123,39 +124,39 @@ describe('a difference between replicas', () => {
       pulled: 0,
       pushed: 2,
     });
-    expect(await bench.run('verify')).toMatchObject({ code: 0 });
-    expect(await bench.run('repair')).toMatchObject({
+    expect(await fixture.run('verify')).toMatchObject({ code: 0 });
+    expect(await fixture.run('repair')).toMatchObject({
       code: 0,
       stderr: expect.stringContaining('Nothing differed, so there was nothing to repair.'),
     });
-    expect(await bench.run('explain', 'key/7')).toMatchObject({
+    expect(await fixture.run('explain', 'key/7')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/All replicas hold the same record[^]*n1 +none .*n3 equal/),
     });
   });
 
-  test('is not searched for on an unknown node, which is refused', async () => {
-    expect(await bench.run('repair', '--node', 'n9')).toMatchObject({
+  test('cannot be repaired on an unknown node, and the error lists the members', async () => {
+    expect(await fixture.run('repair', '--node', 'n9')).toMatchObject({
       code: 2,
       stderr: expect.stringContaining('The cluster has n1, n2, n3.'),
     });
   });
 
   test('cannot be found on a node that is down, and verify and repair say so', async () => {
-    await bench.cluster.node('n3').stop('SIGKILL');
-    const verify = await bench.run('verify');
+    await fixture.cluster.node('n3').stop('SIGKILL');
+    const verify = await fixture.run('verify');
     expect(verify.code).toBe(5);
     expect(verify.stdout).toMatch(/Incomplete: 256 of 256 partitions[^]*n3 was not compared/);
-    const repair = await bench.run('repair');
+    const repair = await fixture.run('repair');
     expect(repair.code).toBe(5);
     expect(repair.stdout).toMatch(/n3 +- +unreachable/);
     expect(repair.stderr).toMatch(/could not be compared: .*n3/);
   });
 
-  test('that is damage beyond repair is given up when an operator accepts the loss', async () => {
-    const n1 = bench.cluster.node('n1');
+  test('from a damaged record is discarded when an operator accepts the loss', async () => {
+    const n1 = fixture.cluster.node('n1');
     await n1.stop('SIGKILL');
-    const store = await createLevelStoreOpener(join(bench.cluster.folder, 'n1')).open();
+    const store = await createLevelStoreOpener(join(fixture.cluster.folder, 'n1')).open();
     await store
       .batch()
       .put(recordKey(Buffer.from('key/9')), Buffer.alloc(40))
@@ -174,55 +175,60 @@ describe('a difference between replicas', () => {
       ),
     );
     client.close();
-    expect(await bench.run('repair', '--accept-loss')).toMatchObject({ code: 2 });
-    const advised = adviceIn((await bench.run('doctor')).stdout, /kvctl (repair .*--accept-loss)/);
-    expect(await bench.run(...advised.split(' '), '-o', 'jsonl')).toEqual({
+    expect(await fixture.run('repair', '--accept-loss')).toMatchObject({ code: 2 });
+    const advised = adviceIn(
+      (await fixture.run('doctor')).stdout,
+      /kvctl (repair .*--accept-loss)/,
+    );
+    expect(await fixture.run(...advised.split(' '), '-o', 'jsonl')).toEqual({
       code: 0,
       stdout: '{"key":"key/9","copied":true}\n',
       stderr: 'n1 discarded 1 damaged record.\n',
     });
-    expect(await bench.kv.getMany(KEYS)).toEqual(KEYS.map(() => 'as written'));
+    expect(await fixture.kv.getMany(KEYS)).toEqual(KEYS.map(() => 'as written'));
   });
 });
 
 describe('a network partition', () => {
-  let bench: Bench;
+  let fixture: Fixture;
 
   beforeAll(async () => {
-    bench = await Bench.start();
+    fixture = await Fixture.start();
   });
 
   afterAll(async () => {
-    await bench[Symbol.asyncDispose]();
+    await fixture[Symbol.asyncDispose]();
   });
 
   test('leaves all replicas equal after it has ended, even without reads', async () => {
-    await bench.kv.putMany(KEYS.map((key) => [key, 'first'] as const));
-    await bench.cut(true);
-    await bench.kv.putMany(KEYS.slice(0, 100).map((key) => [key, 'second'] as const));
-    await bench.kv.delete('key/200');
-    await eventually('n1 and n2 take n3 for dead', async () => {
-      const columns = JSON.parse((await bench.run('cluster', 'members', '-o', 'json')).stdout) as {
+    await fixture.kv.putMany(KEYS.map((key) => [key, 'first'] as const));
+    await fixture.cut(true);
+    await fixture.kv.putMany(KEYS.slice(0, 100).map((key) => [key, 'second'] as const));
+    await fixture.kv.delete('key/200');
+    await eventually('n1 and n2 consider n3 dead', async () => {
+      const columns = JSON.parse(
+        (await fixture.run('cluster', 'members', '-o', 'json')).stdout,
+      ) as {
         id: string;
         believed: { by: string; status: string }[];
       }[];
       const believed = columns.find(({ id }) => id === 'n3')?.believed ?? [];
       return believed.every(({ status }) => status === 'dead');
     });
-    await bench.cut(false);
+    await fixture.cut(false);
     await eventually('all replicas are equal', async () => {
-      const { code } = await bench.run('verify');
+      const { code } = await fixture.run('verify');
       return code === 0;
     });
-    for (const node of bench.cluster.nodes) {
-      await eventually(`${node.id} owes nothing`, async () => {
+    for (const node of fixture.cluster.nodes) {
+      await eventually(`${node.id} has no pending hints`, async () => {
         const { hints, repairs } = await node.status();
         // The SDK probes a silent node with reads, but of an absent key.
         expect(repairs).toBe(0);
         return hints.owed.length === 0;
       });
     }
-    expect(await bench.run('cluster', 'status')).toMatchObject({
+    expect(await fixture.run('cluster', 'status')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/NODE +PENDING HINTS[^]*n3 +none/),
     });
@@ -230,27 +236,27 @@ describe('a network partition', () => {
 });
 
 test('a damaged record of the only replica is found by verify --deep, and then by verify', async () => {
-  await using bench = await Bench.start([], 1);
-  await bench.kv.put('key', 'value');
-  const node = bench.cluster.node('n1');
+  await using fixture = await Fixture.start([], 1);
+  await fixture.kv.put('key', 'value');
+  const node = fixture.cluster.node('n1');
   await node.stop();
-  const store = await createLevelStoreOpener(join(bench.cluster.folder, 'n1')).open();
+  const store = await createLevelStoreOpener(join(fixture.cluster.folder, 'n1')).open();
   await store
     .batch()
     .put(recordKey(Buffer.from('key')), Buffer.alloc(60, 1))
     .commit({ sync: true });
   await store.close();
   node.launch();
-  await bench.cluster.ready();
+  await fixture.cluster.ready();
 
-  expect((await bench.run('verify')).stderr).toContain('--deep checks the disk');
-  const deep = await bench.run('verify', '--deep', '-o', 'json');
+  expect((await fixture.run('verify')).stderr).toContain('--deep checks the disk');
+  const deep = await fixture.run('verify', '--deep', '-o', 'json');
   expect(JSON.parse(deep.stdout)).toMatchObject({
     equal: false,
     damaged: [{ node: 'n1', records: 1 }],
     disks: [{ node: 'n1', records: 1, misread: 0 }],
   });
-  const plain = await bench.run('verify');
+  const plain = await fixture.run('verify');
   expect([deep.code, plain.code]).toEqual([8, 8]);
   expect(plain.stdout).toMatch(/^Compared in .*\nn1 has 1 damaged record\.\n$/);
 });

@@ -1,3 +1,6 @@
+// kvctl changes a token or identity file by writing a new file and renaming it. These tests check
+// what happens to the old file's ACL and hard links, and to concurrent changes.
+
 import { execFileSync, spawnSync } from 'node:child_process';
 import { linkSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -6,10 +9,11 @@ import { tryLockFile } from '../../../src/io/level/file-lock.js';
 import { kvctl, kvctlOk } from '../../support/kvctl.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-const ADD = 'token add prod/admin.pem';
-const TOKENS = 'prod/admin.tokens';
+const ADD_TOKEN = 'token add prod/admin.pem';
+const TOKEN_FILE = 'prod/admin.tokens';
+/** Commands, each with the file that it replaces. */
 const CHANGES = [
-  [ADD, TOKENS],
+  [ADD_TOKEN, TOKEN_FILE],
   ['cert renew admin --in prod', 'prod/admin.pem'],
 ] as const;
 const canSetAcl = spawnSync('setfacl', ['-m', 'u:61001:r', tempFolder()]).status === 0;
@@ -24,7 +28,7 @@ const listTokenFiles = (): string[] =>
 beforeEach(async () => {
   cwd = tempFolder();
   await kvctlOk('cert init prod --members n1=127.0.0.1:7101', { cwd });
-  await kvctlOk(ADD, { cwd });
+  await kvctlOk(ADD_TOKEN, { cwd });
 });
 
 describe.runIf(canSetAcl)('an ACL', () => {
@@ -36,21 +40,24 @@ describe.runIf(canSetAcl)('an ACL', () => {
   });
 
   test('of the folder gives a replaced file no new reader', async () => {
-    const acl = shell(`setfacl -dm u:61001:r prod; chmod 640 ${TOKENS}; getfacl ${TOKENS}`);
-    await kvctlOk(ADD, { cwd });
-    expect(shell(`getfacl ${TOKENS}`)).toBe(acl);
+    const acl = shell(`setfacl -dm u:61001:r prod; chmod 640 ${TOKEN_FILE}; getfacl ${TOKEN_FILE}`);
+    await kvctlOk(ADD_TOKEN, { cwd });
+    expect(shell(`getfacl ${TOKEN_FILE}`)).toBe(acl);
   });
 
   test('that cannot be copied stops the change', async () => {
-    const [acl, text] = [shell(`setfacl -m u:61001:r ${TOKENS}; getfacl ${TOKENS}`), read(TOKENS)];
+    const [acl, text] = [
+      shell(`setfacl -m u:61001:r ${TOKEN_FILE}; getfacl ${TOKEN_FILE}`),
+      read(TOKEN_FILE),
+    ];
     mkdirSync(join(cwd, 'bin'));
     writeFileSync(join(cwd, 'bin/cp'), '#!/bin/sh\nexit 1\n', { mode: 0o755 });
-    expect(await kvctl(ADD, { cwd, script: 'PATH=$PWD/bin:$PATH exec "$@"' })).toMatchObject({
+    expect(await kvctl(ADD_TOKEN, { cwd, script: 'PATH=$PWD/bin:$PATH exec "$@"' })).toMatchObject({
       code: 1,
       stdout: '',
       stderr: expect.stringMatching(/its ACL.*Nothing was changed/s),
     });
-    expect([shell(`getfacl ${TOKENS}`), read(TOKENS)]).toEqual([acl, text]);
+    expect([shell(`getfacl ${TOKEN_FILE}`), read(TOKEN_FILE)]).toEqual([acl, text]);
     expect(listTokenFiles()).toEqual(['admin.tokens']);
   });
 });
@@ -63,11 +70,11 @@ test.each(CHANGES)('`%s` says once that a hard link keeps the old contents', asy
   expect((await kvctl(line, { cwd })).stderr).not.toContain('hard links');
 });
 
-describe('the lock of a file of tokens', () => {
+describe('the lock of a token file', () => {
   test('stops other commands while it is held, but not once its holder is gone', async () => {
     const [id] = (await kvctlOk('token list prod/admin.pem -o raw', { cwd })).split('\t');
     const remove = `token remove prod/admin.pem ${id}`;
-    const lock = await tryLockFile(join(cwd, `${TOKENS}.lock`));
+    const lock = await tryLockFile(join(cwd, `${TOKEN_FILE}.lock`));
     expect(await kvctl(remove, { cwd })).toMatchObject({
       code: 1,
       stderr: expect.stringContaining('another command is changing'),
@@ -75,17 +82,17 @@ describe('the lock of a file of tokens', () => {
     await lock?.close();
     expect(listTokenFiles()).toEqual(['admin.tokens', 'admin.tokens.lock']);
     await kvctlOk(remove, { cwd });
-    expect(read(TOKENS)).not.toContain(id);
+    expect(read(TOKEN_FILE)).not.toContain(id);
     expect(listTokenFiles()).toEqual(['admin.tokens']);
   });
 
-  test('loses no token of concurrent commands', async () => {
+  test('keeps concurrent commands from losing a token', async () => {
     const results = await Promise.all(
-      Array.from({ length: 8 }, () => kvctl(`${ADD} -o json`, { cwd })),
+      Array.from({ length: 8 }, () => kvctl(`${ADD_TOKEN} -o json`, { cwd })),
     );
     const added = results.filter(({ stderr }) => !stderr.includes('another command is changing'));
     expect(added.length).toBeGreaterThan(0);
     for (const { stdout } of added)
-      expect(read(TOKENS)).toContain((JSON.parse(stdout) as { id: string }).id);
+      expect(read(TOKEN_FILE)).toContain((JSON.parse(stdout) as { id: string }).id);
   });
 });

@@ -1,3 +1,7 @@
+// The heap size, the thread pool and the malloc arenas can be set only before Node.js starts. So
+// `kvctl serve` executes itself again with these limits, or logs what to set if it cannot. In the
+// scripts below, `"$@"` is the node's command line.
+
 import { fork, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { constants, readdirSync, readFileSync, readlinkSync, writeFileSync } from 'node:fs';
@@ -10,16 +14,17 @@ import { KVCTL, kvctl } from '../../support/kvctl.js';
 import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
 
 const MIB = 1024 * 1024;
-const OLD_MIB = Math.min(1_216, Math.ceil(hardMemoryLimitBytes() / MIB));
-/** With `--memory=192MiB`: the old generation, and three semi-spaces. */
-const PLANNED_MIB = OLD_MIB + 3 * 4;
-const canLimit = 'execve' in process;
-const ALL_SET = {
-  NODE_OPTIONS: `--max-semi-space-size=4 --max-old-space-size=${OLD_MIB}`,
+/** The old generation with `--memory=192MiB`, unless the machine has less. */
+const OLD_SPACE_MIB = Math.min(1_216, Math.ceil(hardMemoryLimitBytes() / MIB));
+/** The whole heap: the old generation, and three semi-spaces of 4 MiB. */
+const PLANNED_HEAP_MIB = OLD_SPACE_MIB + 3 * 4;
+const canExecuteAgain = 'execve' in process;
+const ALL_LIMITS_ENV = {
+  NODE_OPTIONS: `--max-semi-space-size=4 --max-old-space-size=${OLD_SPACE_MIB}`,
   UV_THREADPOOL_SIZE: '16',
   MALLOC_ARENA_MAX: '2',
 };
-const LOADER = /\/\S*\/ld-linux\S*/.exec(readProcFile('maps'))?.[0];
+const DYNAMIC_LOADER = /\/\S*\/ld-linux\S*/.exec(readProcFile('maps'))?.[0];
 
 const succeeds = (script: string): boolean => spawnSync('sh', ['-c', script]).status === 0;
 
@@ -40,12 +45,12 @@ async function heapLimitWith(node: NodeProcess, script: string): Promise<number>
   await node.stop();
   node.log = '';
   node.launch(script);
-  await eventually('it has started', () => node.log.includes('node.started'));
+  await eventually('the node has started', () => node.log.includes('node.started'));
   return ((await node.status()).load?.resources.heapLimitBytes ?? 0) / MIB;
 }
 
 async function expectAllLimits(node: NodeProcess): Promise<void> {
-  expect(await heapLimitWith(node, 'exec "$@"')).toBe(PLANNED_MIB);
+  expect(await heapLimitWith(node, 'exec "$@"')).toBe(PLANNED_HEAP_MIB);
   const read = (name: string): string => readFileSync(`/proc/${node.pid}/${name}`, 'utf8');
   expect(read('environ').split('\0')).toEqual(
     expect.arrayContaining(['MALLOC_ARENA_MAX=2', 'UV_THREADPOOL_SIZE=16']),
@@ -54,12 +59,14 @@ async function expectAllLimits(node: NodeProcess): Promise<void> {
   expect(node.log).not.toMatch(/cannot limit|node.few-threads/);
 }
 
-describe.runIf(canLimit)('a node that can execute itself again', () => {
+describe.runIf(canExecuteAgain)('a node that can execute itself again', () => {
   test('limits its heap, and keeps its process id, its command line and a clean log', async () => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
     const node = cluster.node();
     node.program = './kvctl.js';
-    expect(await heapLimitWith(node, `cd '${join(KVCTL, '..')}'; exec "$@"`)).toBe(PLANNED_MIB);
+    expect(await heapLimitWith(node, `cd '${join(KVCTL, '..')}'; exec "$@"`)).toBe(
+      PLANNED_HEAP_MIB,
+    );
     expect(readFileSync(`/proc/${node.pid}/cmdline`, 'utf8')).toBe(
       [process.execPath, './kvctl.js', 'serve', ...node.args, ''].join('\0'),
     );
@@ -74,23 +81,28 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
 
   test.runIf(seesSoftLimit)('does not make a soft limit the limit of its heap', async () => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
-    expect(await heapLimitWith(cluster.node(), `${SOFT_LIMIT}; exec "$@"`)).toBe(PLANNED_MIB);
+    expect(await heapLimitWith(cluster.node(), `${SOFT_LIMIT}; exec "$@"`)).toBe(PLANNED_HEAP_MIB);
   });
 
-  test.each(['', '4>&3'])("keeps its supervisor's pipe %s", async (copy) => {
-    await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
-    const node = cluster.node();
-    const pipe = join(cluster.folder, 'pipe');
-    await heapLimitWith(node, `mkfifo '${pipe}'; cat '${pipe}' & exec "$@" 3>'${pipe}' ${copy}`);
-    expect(readlinkSync(`/proc/${node.pid}/fd/3`)).toBe(pipe);
-  });
+  test.each(['', '4>&3'])(
+    "keeps its supervisor's pipe on descriptor 3, with the further redirection %j",
+    async (copy) => {
+      await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
+      const node = cluster.node();
+      const pipe = join(cluster.folder, 'pipe');
+      await heapLimitWith(node, `mkfifo '${pipe}'; cat '${pipe}' & exec "$@" 3>'${pipe}' ${copy}`);
+      expect(readlinkSync(`/proc/${node.pid}/fd/3`)).toBe(pipe);
+    },
+  );
 
   test("keeps the operator's flags", async () => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
     const node = cluster.node();
-    expect(await heapLimitWith(node, 'NODE_OPTIONS=--max-old-space-size=300 exec "$@"')).toBe(312);
+    expect(await heapLimitWith(node, 'NODE_OPTIONS=--max-old-space-size=300 exec "$@"')).toBe(
+      300 + 3 * 4,
+    );
     node.nodeOptions = ['--max-semi-space-size=2'];
-    expect(await heapLimitWith(node, 'exec "$@"')).toBe(OLD_MIB + 3 * 2);
+    expect(await heapLimitWith(node, 'exec "$@"')).toBe(OLD_SPACE_MIB + 3 * 2);
   });
 
   test('gets its threads although a preloaded module uses the pool first', async () => {
@@ -103,6 +115,7 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
   });
 
   test.each([
+    // Each row has a part of the logged reason, and a script that prevents a second execution.
     ['only once', 'mkfifo pipe; (cat node.toml >pipe; rm pipe) & exec "$@" --config pipe'],
     ['descriptor 3', 'exec "$@" --config /dev/fd/3 3<node.toml'],
     ['descriptor 4', '[ -p up ] || mkfifo up; cat up & exec "$@" --config node.toml 4>up'],
@@ -115,24 +128,27 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
       'another script',
       `echo "process.chdir('/'); import('$2')" >start.mjs; node=$1; shift 2; exec "$node" start.mjs "$@" --memory 192MiB`,
     ],
-    ...(LOADER === undefined
+    ...(DYNAMIC_LOADER === undefined
       ? []
-      : [['does not start Node.js', `exec ${LOADER} "$@" --config node.toml`]]),
-  ])('starts despite an obstacle (%s), and its advice works', async (why, run) => {
-    await using cluster = await ProcessCluster.create(1);
-    const node = cluster.node();
-    writeFileSync(join(cluster.folder, 'node.toml'), 'memory = "192MiB"');
-    const script = `cd '${cluster.folder}'; ${run}`;
-    await heapLimitWith(node, script);
-    expect(node.log).toContain(why);
-    node.env = {
-      NODE_OPTIONS: /Add \\"(.*)\\" to NODE_OPTIONS/.exec(node.log)?.[1],
-      MALLOC_ARENA_MAX: /Set MALLOC_ARENA_MAX=(\d+)/.exec(node.log)?.[1],
-    };
-    expect(node.env).toEqual({ NODE_OPTIONS: '--max-semi-space-size=4', MALLOC_ARENA_MAX: '2' });
-    await heapLimitWith(node, script);
-    expect(node.log).not.toContain('cannot limit');
-  });
+      : [['does not start Node.js', `exec ${DYNAMIC_LOADER} "$@" --config node.toml`]]),
+  ])(
+    'starts without limits if a second execution is unsafe, logs %j, and gives advice that works',
+    async (why, run) => {
+      await using cluster = await ProcessCluster.create(1);
+      const node = cluster.node();
+      writeFileSync(join(cluster.folder, 'node.toml'), 'memory = "192MiB"');
+      const script = `cd '${cluster.folder}'; ${run}`;
+      await heapLimitWith(node, script);
+      expect(node.log).toContain(why);
+      node.env = {
+        NODE_OPTIONS: /Add \\"(.*)\\" to NODE_OPTIONS/.exec(node.log)?.[1],
+        MALLOC_ARENA_MAX: /Set MALLOC_ARENA_MAX=(\d+)/.exec(node.log)?.[1],
+      };
+      expect(node.env).toEqual({ NODE_OPTIONS: '--max-semi-space-size=4', MALLOC_ARENA_MAX: '2' });
+      await heapLimitWith(node, script);
+      expect(node.log).not.toContain('cannot limit');
+    },
+  );
 
   test.each([
     [
@@ -146,16 +162,16 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
     [
       'in quotes',
       {
-        NODE_OPTIONS: `'${ALL_SET.NODE_OPTIONS}'`,
+        NODE_OPTIONS: `'${ALL_LIMITS_ENV.NODE_OPTIONS}'`,
         UV_THREADPOOL_SIZE: '"16"',
         MALLOC_ARENA_MAX: '"2"',
       },
     ],
     [
       'after a word that ends the options',
-      { ...ALL_SET, NODE_OPTIONS: `word ${ALL_SET.NODE_OPTIONS}` },
+      { ...ALL_LIMITS_ENV, NODE_OPTIONS: `word ${ALL_LIMITS_ENV.NODE_OPTIONS}` },
     ],
-    ['all set but the arenas', { ...ALL_SET, MALLOC_ARENA_MAX: undefined }],
+    ['all set except MALLOC_ARENA_MAX', { ...ALL_LIMITS_ENV, MALLOC_ARENA_MAX: undefined }],
   ])('gets its limits if the variables are %s', async (_, env) => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
     cluster.node().env = env;
@@ -163,7 +179,10 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
   });
 
   test.each([
-    ['sets the variables too late', `Object.assign(process.env, ${JSON.stringify(ALL_SET)});`],
+    [
+      'sets the variables too late',
+      `Object.assign(process.env, ${JSON.stringify(ALL_LIMITS_ENV)});`,
+    ],
     ['clears NODE_OPTIONS', "process.env.NODE_OPTIONS = '';"],
   ])('gets its limits if a preloaded module %s', async (_, code) => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
@@ -174,7 +193,7 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
   test('starts only once if all its limits are in effect', async () => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
     preload(cluster, "console.error('preloaded');");
-    cluster.node().env = ALL_SET;
+    cluster.node().env = ALL_LIMITS_ENV;
     await expectAllLimits(cluster.node());
     expect(cluster.node().log.match(/preloaded/g)).toHaveLength(1);
   });
@@ -234,7 +253,7 @@ describe.runIf(canLimit)('a node that can execute itself again', () => {
     const node = cluster.node();
     const child = node.launch(`exec ${UNSHARE} "$@"`);
     await eventually(
-      'it has ended or serves',
+      'the node has ended or serves',
       () => child.exitCode !== null || node.log.includes('node.started'),
     );
     child.kill('SIGKILL');
@@ -253,7 +272,7 @@ test('a node keeps the IPC channel of its process manager', async () => {
 });
 
 test.each(['exec "$@"', 'exec "$@" 4>&3'])(
-  "a node keeps its supervisor's socket: %s",
+  "a node that is started by `%s` keeps its supervisor's socket",
   async (script) => {
     await using cluster = await ProcessCluster.create(1);
     const command = [process.execPath, KVCTL, 'serve', ...cluster.node().args];
@@ -282,10 +301,10 @@ test.runIf(seesSoftLimit)(
     preload(cluster, 'delete process.execve;');
     const node = cluster.node();
     const script = `${SOFT_LIMIT}; exec "$@"`;
-    expect(await heapLimitWith(node, script)).toBeLessThan(OLD_MIB);
+    expect(await heapLimitWith(node, script)).toBeLessThan(OLD_SPACE_MIB);
     const [, flags] = /soft memory limit\. Add \\"(.*?)\\"/.exec(node.log) ?? [];
     node.env = { NODE_OPTIONS: flags };
-    expect(await heapLimitWith(node, script)).toBe(PLANNED_MIB);
+    expect(await heapLimitWith(node, script)).toBe(PLANNED_HEAP_MIB);
     expect(node.log).not.toContain('soft memory limit');
   },
 );

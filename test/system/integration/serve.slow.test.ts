@@ -1,3 +1,5 @@
+// Tests `kvctl serve` as a process. In the launch scripts, `"$@"` is the node's command line.
+
 import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, onTestFinished, test } from 'vitest';
@@ -9,7 +11,7 @@ import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-test('a node that waits for its seeds answers health checks, and stops on SIGTERM', async () => {
+test('a node that waits for its seeds responds to health checks, warns of odd settings, and stops on SIGTERM', async () => {
   const data = tempFolder();
   const [own, seed, metrics] = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   const args = `--node n4 --listen ${own} --seeds ${seed} --metrics-port ${metrics}`.split(' ');
@@ -18,7 +20,7 @@ test('a node that waits for its seeds answers health checks, and stops on SIGTER
     await node.stop('SIGKILL');
   });
   node.launch('QUORATE_DATA=elsewhere QUORATE_SEED=x QUORATE_MEMORY=64GiB exec "$@"');
-  await eventually('it seeks', () => node.log.includes('members.seeking'));
+  await eventually('the node looks for its seeds', () => node.log.includes('members.seeking'));
 
   expect((await fetch(`http://${metrics}/health/live`)).status).toBe(200);
   const ready = await fetch(`http://${metrics}/health/ready`);
@@ -39,7 +41,7 @@ test('if the metrics port is in use, a node says so, unless its folder is locked
     const args = `--node n1 --members ${cluster.members} --metrics-port ${port}`.split(' ');
     const node = new NodeProcess('n1', '', [...args, '--data', join(cluster.folder, name)]);
     node.launch();
-    await eventually('it says why it ends', () => node.log.includes('error'));
+    await eventually('the node says why it ends', () => node.log.includes('error'));
     return [await node.ended(), node.log];
   };
   expect(await startOn('n1')).toEqual([1, expect.stringContaining('LOCKED')]);
@@ -47,8 +49,9 @@ test('if the metrics port is in use, a node says so, unless its folder is locked
   expect(existsSync(join(cluster.folder, 'other'))).toBe(false);
 });
 
-// Only a full collection frees a closed cursor. With so large a heap, V8 itself sees no need for one.
-test('a node collects its closed cursors', async () => {
+// Only a full garbage collection frees a closed cursor. With so large a heap, V8 would not start
+// one by itself.
+test('a node starts a full garbage collection after it has closed many cursors', async () => {
   await using cluster = await ProcessCluster.start(1);
   const node = cluster.node('n1');
   await node.stop();
@@ -65,7 +68,7 @@ test('a node collects its closed cursors', async () => {
   await eventually('a full collection', () => /Mark-(Compact|sweep)/.test(node.log));
 });
 
-test('a node frees the buffers of documents without full collections', async () => {
+test('a node frees the buffers of 16 KiB values with hardly any full garbage collection', async () => {
   await using cluster = await ProcessCluster.create(1);
   const node = cluster.node('n1');
   node.script = 'node=$1; shift; exec "$node" --trace-gc "$@" >&2';
@@ -73,7 +76,7 @@ test('a node frees the buffers of documents without full collections', async () 
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
   await kv.put('key', 'v'.repeat(16 * 1024));
   node.log = '';
-  // 400 MiB. Left to itself, V8 makes more than ten full collections for that.
+  // These gets return 400 MiB, for which an untuned V8 makes more than ten full collections.
   for (let round = 0; round < 400; round++)
     await Promise.all(Array.from({ length: 64 }, () => kv.get('key')));
   expect(node.log).toContain('Scavenge');
@@ -89,7 +92,7 @@ test('a node says if a preloaded module has left it few threads, and its advice 
   const startWith = async (environment: string): Promise<string> => {
     node.log = '';
     node.launch(`exec env ${environment} NODE_OPTIONS='--require ${agent}' "$@"`);
-    await eventually('it has started', () => node.log.includes('node.started'));
+    await eventually('the node has started', () => node.log.includes('node.started'));
     await node.stop();
     return node.log;
   };

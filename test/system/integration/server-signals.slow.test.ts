@@ -11,7 +11,7 @@ import { tempFolder } from '../../support/temp-folder.js';
 async function expectToSurviveSignals(args: string): Promise<void> {
   const { child, output, ended } = startKvctl(args);
   onTestFinished(() => void child.kill('SIGKILL'));
-  await eventually('it has printed its URL', () => output.stdout.endsWith('\n'));
+  await eventually('the server has printed its URL', () => output.stdout.endsWith('\n'));
   for (const signal of ['SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const) {
     child.kill(signal);
     await eventually(`${signal} is reported`, () => output.stderr.includes(`${signal}: ignored`));
@@ -23,14 +23,14 @@ async function expectToSurviveSignals(args: string): Promise<void> {
 }
 
 test.each(['gateway --port 0', 'ui'])(
-  'kvctl %s ignores the signals that a node ignores',
+  'kvctl %s ignores SIGHUP, SIGUSR1 and SIGUSR2, as a node does',
   async (command) => {
     await using cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
     await expectToSurviveSignals(`${command} --endpoints ${cluster.endpoints.join()}`);
   },
 );
 
-test("the local cluster's gateway and console ignore them too", async () => {
+test("the local cluster's gateway and console ignore SIGHUP, SIGUSR1 and SIGUSR2", async () => {
   const cluster = `dev cluster --state-dir ${tempFolder()}`;
   const [port] = await freePorts(1);
   try {
@@ -42,6 +42,7 @@ test("the local cluster's gateway and console ignore them too", async () => {
   }
 });
 
+/** The program `script` runs a command on a terminal of its own. */
 const hasScript = spawnSync('script', ['-qec', 'true', '/dev/null']).status === 0;
 
 test.runIf(hasScript)('a gateway ends when its terminal is closed', async () => {
@@ -53,11 +54,11 @@ test.runIf(hasScript)('a gateway ends when its terminal is closed', async () => 
   onTestFinished(() => void terminal.kill('SIGKILL'));
   let screen = '';
   terminal.stdout.on('data', (bytes: Buffer) => (screen += bytes.toString()));
-  await eventually('it has started', () => screen.includes('gateway.started'));
+  await eventually('the gateway has started', () => screen.includes('gateway.started'));
   const pid = Number(readFileSync(join(cluster.folder, 'pid'), 'utf8'));
   // A process that has ended has no executable, even before its parent has collected it.
   const isRunning = (): boolean => existsSync(`/proc/${pid}/exe`);
   expect(isRunning()).toBe(true);
   terminal.kill('SIGKILL');
-  await eventually('it has ended', () => !isRunning());
+  await eventually('the gateway has ended', () => !isRunning());
 });

@@ -13,6 +13,7 @@ import { ProcessCluster } from '../../support/process-cluster.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
 
 const GUIDE = readFileSync('src/client/docs/guide.md', 'utf8');
+/** The guide's code, which defines `kv` and `handler`, and a loop that evaluates lines of stdin. */
 const PROGRAM = `${/### Short-lived processes.*?```js\n(.*?)```/s.exec(GUIDE)?.[1]}
   import { createInterface } from 'node:readline';
   for await (const line of createInterface(process.stdin))
@@ -52,7 +53,7 @@ async function startInstance() {
     for (const proxy of proxies) proxy[Symbol.dispose]();
   });
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
-  /** Evaluates an expression. A frozen process finds it waiting when it resumes. */
+  /** Evaluates an expression in the process, and resumes the process if it is frozen. */
   const run = async (code: string): Promise<unknown> => {
     child.stdin.write(`${code}\n`);
     child.kill('SIGCONT');
@@ -86,7 +87,7 @@ test('an awaited write survives a kill, and one that is not awaited is lost', as
   expect([await kv.get('awaited'), await kv.get('unawaited')]).toEqual(['a', undefined]);
 });
 
-test('a script runs until it calls close()', async () => {
+test('a connection keeps its process running until close() is called', async () => {
   const { child, run } = await startInstance();
   await run('void setTimeout(() => { process.exitCode = 7; kv.close(); }, 1000).unref()');
   child.stdin.end();
@@ -165,5 +166,5 @@ test('a cached copy is stale when its process resumes, and then catches up', asy
   for (const proxy of proxies) proxy.forget();
   await kv.put('flag/a', 'new');
   expect(await run("flags.get('flag/a')")).toBe('old');
-  await eventually('it catches up', async () => (await run("flags.get('flag/a')")) === 'new');
+  await eventually('the copy catches up', async () => (await run("flags.get('flag/a')")) === 'new');
 });

@@ -1,4 +1,5 @@
-// The long benchmark's verdict is published, so its checks must notice wrong data.
+// The soak benchmark's verdict is published, so its checks must notice wrong data. Each case starts
+// one of its workloads, and then changes the data behind the workload's back.
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
@@ -28,22 +29,28 @@ test.each<Case>([
   ['has not expired', (kv) => expiringKeys(kv, 10), (kv) => kv.put('ttl/1', '')],
   ['is off by', transfers, (kv) => kv.delete('account/1')],
   ['no job has deleted', jobs, (kv) => kv.put('order/9', '')],
-])('a check passes, and after tampering says "%s"', async (message, start, tamper) => {
-  await using store = await startTestStore();
-  const workload = await start(store.kv);
-  for (const operation of Object.values(workload.operations))
-    for (let turn = 0; turn < 3; turn++) await operation();
-  await workload.check();
-  await tamper(store.kv);
-  await expect(workload.check()).rejects.toThrow(message);
-});
+])(
+  'the check of a workload passes, and after tampering fails with "%s"',
+  async (message, start, tamper) => {
+    await using store = await startTestStore();
+    const workload = await start(store.kv);
+    for (const operation of Object.values(workload.operations))
+      for (let round = 0; round < 3; round++) await operation();
+    await workload.check();
+    await tamper(store.kv);
+    await expect(workload.check()).rejects.toThrow(message);
+  },
+);
 
 test.each<Case>([
   ['has applied other events', events, (kv) => kv.put('applied', '{"length":0,"hash":1}')],
   ['was not appended', events, (kv) => kv.stream('events').append([0])],
-])('the check of a stream says "%s"', async (message, start, tamper) => {
-  await using store = await startTestStore();
-  const workload = await start(store.kv);
-  await tamper(store.kv);
-  await expect(workload.check()).rejects.toThrow(message);
-});
+])(
+  'after tampering, the check of the stream workload fails with "%s"',
+  async (message, start, tamper) => {
+    await using store = await startTestStore();
+    const workload = await start(store.kv);
+    await tamper(store.kv);
+    await expect(workload.check()).rejects.toThrow(message);
+  },
+);

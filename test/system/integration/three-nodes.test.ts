@@ -110,7 +110,7 @@ describe('three nodes, each a process of its own', () => {
     const keys = Array.from({ length: 30 }, (_, i) => `pause/${i}`);
     const { hedgedRequests } = kv.cluster();
     const n3 = cluster.node('n3');
-    // On a busy machine, long round trips can mark n3 as slow. It would then get no request.
+    // On a busy machine, long round trips can make n3 count as lagging or far. It would then get no request.
     await eventually(
       'n3 is in use',
       () =>
@@ -134,16 +134,16 @@ describe('three nodes, each a process of its own', () => {
         ]),
       );
       expect(kv.cluster().hedgedRequests).toBeGreaterThan(hedgedRequests);
-      await using late = await connect({
+      await using newClient = await connect({
         endpoints: [n3.endpoint, ...cluster.endpoints],
         ...PATIENT,
       });
-      expect(new Set(await late.getMany(keys))).toEqual(new Set(['v']));
+      expect(new Set(await newClient.getMany(keys))).toEqual(new Set(['v']));
     } finally {
       n3.signal('SIGCONT');
     }
     await cluster.ready();
-    // The node has woken up with the first attempts in its socket.
+    // n3 has resumed with the first attempts still in its socket. None may apply a second time.
     const once = await kv.getMany(
       keys.flatMap((key) => [`sum/${key}`, `a/${key}`]),
       { consistency: 'LINEARIZABLE' },
@@ -161,7 +161,7 @@ describe('three nodes, each a process of its own', () => {
       outcome: 'none',
     });
     expect((await unary.get(bytes('skew'))).found).toBe(true);
-    await eventually('health says so of writes, and of nothing else', async () => {
+    await eventually('only the health check for writes fails', async () => {
       const writes = await unary.health('quorate.v1.Kv.writes');
       return writes === 'NOT_SERVING' && (await unary.health('quorate.v1.Kv')) === 'SERVING';
     });

@@ -20,12 +20,12 @@ const VARYING: readonly (readonly [RegExp, string])[] = [
   ],
 ];
 
-const steady = (text: string) =>
-  VARYING.reduce((so, [varying, name]) => so.replaceAll(varying, name), text.trim());
+const normalize = (text: string) =>
+  VARYING.reduce((result, [varying, name]) => result.replaceAll(varying, name), text.trim());
 
 /** Matches the whole of an output. In `shown`, `…` stands for any text. */
 function patternOf(shown: string): RegExp {
-  const parts = steady(shown).split(/\s*…\s*/);
+  const parts = normalize(shown).split(/\s*…\s*/);
   return new RegExp(
     `^${parts.map((part) => part.replaceAll(/[^\w\s<>]/g, '\\$&')).join('.*')}$`,
     's',
@@ -41,12 +41,12 @@ async function freeBasePort(): Promise<number> {
 test('each command of the tutorial prints what the page shows', async () => {
   const folder = tempFolder();
   const basePort = await freeBasePort();
-  const moved = (text: string) =>
+  const withFreePorts = (text: string) =>
     text.replaceAll(/:710([123])/g, (_, at: string) => `:${basePort + Number(at) - 1}`);
   const env = {
     ...process.env,
     NO_COLOR: '1',
-    KVCTL_ENDPOINTS: moved('127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103'),
+    KVCTL_ENDPOINTS: withFreePorts('127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103'),
   };
   const run = (line: string) =>
     new Promise<{ failure: string | undefined; output: string }>((resolve) => {
@@ -55,14 +55,14 @@ test('each command of the tutorial prints what the page shows', async () => {
         .replace('npm run -s cluster --', `node dist/cluster/main.js --state-dir "${folder}"`)
         .replace('npx kvctl', `node "${KVCTL}"`);
       execFile('sh', ['-c', `exec 2>&1; ${command}`], { env }, (error, stdout) =>
-        resolve({ failure: error?.message, output: steady(stdout) }),
+        resolve({ failure: error?.message, output: normalize(stdout) }),
       );
     });
   onTestFinished(async () => {
     await run('npm run -s cluster -- wipe --yes');
   });
 
-  const page = moved(readFileSync('src/client/docs/tutorial.md', 'utf8'));
+  const page = withFreePorts(readFileSync('src/client/docs/tutorial.md', 'utf8'));
   const steps = [...page.matchAll(/^\$ (.*)\n([^]*?)(?=^\$ |^```)/gm)];
   expect(steps.length).toBeGreaterThan(15);
   for (const [, line = '', shown = ''] of steps) {

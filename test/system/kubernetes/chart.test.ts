@@ -63,6 +63,7 @@ const read = (path: string): string => readFileSync(path, 'utf8');
 const helm = (...args: string[]): string =>
   execFileSync('helm', args, { encoding: 'utf8', stdio: 'pipe' });
 
+/** Returns the YAML that Helm renders with these `--set` values. */
 function template(values: string, ...flags: string[]): string {
   return helm('template', 'quorate', CHART, '-n', 'db', '--set', IMAGE, '--set', values, ...flags);
 }
@@ -85,6 +86,7 @@ function podOf(resources: Resources, name: string): Pod {
 
 const containersOf = (pod: Pod): Container[] => [...(pod.initContainers ?? []), ...pod.containers];
 
+/** Generates the shipped kubernetes.yml, for users without Helm. */
 function plainManifest(): string {
   const header =
     '# Generated from the Helm chart. Needs the Secret quorate-identities and your image: see README.md.';
@@ -280,6 +282,7 @@ test('behind a proxy, gateways serve plain HTTP and mount no certificate', () =>
 test("a gateway's grace period covers its stop delay and its last requests", () => {
   const values = `${GATEWAY},gateway.stopDelaySeconds=60,gateway.timeoutSeconds=20`;
   expect(podOf(render(values), 'Deployment/quorate-gateway')).toMatchObject({
+    // The stop delay, twice the timeout, and a margin of 10 s.
     terminationGracePeriodSeconds: 110,
     containers: [{ args: expect.arrayContaining(['--stop-delay=60s', '--timeout=20s']) }],
   });
@@ -324,7 +327,7 @@ test.each([
   ['certManager.clients.shop=writer', 'need certManager.enabled'],
   ['certManager.enabled=true,certManager.clients.ca=writer', 'reserved'],
   ['certManager.enabled=true,certManager.clients.My_App=writer', 'My_App'],
-])('%s is rejected', (values, message) => {
+])('the chart rejects %s', (values, message) => {
   expect(() => template(values)).toThrow(
     expect.objectContaining({ stderr: expect.stringContaining(message) }),
   );
@@ -336,14 +339,15 @@ test.each([
   'gateway=null',
   'backup.schedule=@daily',
   'backup.schedule=*/30 1-5 * * MON',
-])('%s is accepted', (values) => {
+])('the chart accepts %s', (values) => {
   expect(render(values)).toHaveProperty(['StatefulSet/quorate']);
 });
 
-test('cells sets the initial members, whatever the number of pods', () => {
+test('the value `cells` sets the initial members, whatever the number of pods', () => {
   const { env } = (render('cells=3,replicas=12')['StatefulSet/quorate'] as Spec).template.spec
     .containers[0];
   const members = env.find(({ name }) => name === 'QUORATE_MEMBERS')?.value?.split(',');
+  // The last character of a member is its zone.
   expect(members?.map((member) => member.at(-1)).join('')).toBe('abcabcabc');
   expect(() => template('cells=2')).toThrow('cells=2 needs replicas=6');
   expect(template('cells=null,keyGroups=null')).toBe(template(''));
@@ -381,13 +385,14 @@ test.each([
 });
 
 test.each([
+  // `doctor` and `status` are the exit codes of a fake `kvctl doctor` and of every other command.
   { doctor: 0, report: 'healthy', status: 0, passes: true },
   { doctor: 1, report: 'warning', status: 0, passes: true },
   { doctor: 1, report: 'warning', status: 5, passes: false },
   { doctor: 1, report: '', status: 0, passes: false },
   { doctor: 5, report: 'failure', status: 0, passes: false },
 ])(
-  'if doctor prints $report and exits with $doctor, and status with $status, helm test passes: $passes',
+  'if doctor prints $report and exits with $doctor, and status exits with $status, it is $passes that helm test passes',
   ({ doctor, report, status, passes }) => {
     const [{ command }] = podOf(render(), 'Pod/quorate-test').containers;
     const kvctl = `kvctl() { [ "$*" = 'doctor --probe' ] && echo ${report} && return ${doctor}; return ${status}; }`;
@@ -422,7 +427,7 @@ test.each([
 });
 
 /** Issues a Certificate as cert-manager would, and writes its Secret into a projected volume. */
-async function project(
+async function issueIntoVolume(
   ca: TestCa,
   resources: Resources,
   { secret }: SecretProjection,
@@ -458,7 +463,7 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
   const { volumes, containers } = podOf(resources, 'StatefulSet/quorate');
   const ca = await TestCa.create();
   for (const source of volumes[0]?.projected?.sources ?? [])
-    await project(ca, resources, source, folder);
+    await issueIntoVolume(ca, resources, source, folder);
 
   const addresses = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
   const environmentOf = (pod: string): Record<string, string> =>
@@ -497,7 +502,10 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
 test.each([
   ['1.33.5-eks-1', 6],
   ['1.34.0-gke.1', undefined],
-])('readiness stands in for minReadySeconds only where that is ignored: %s', (version, probes) => {
-  const [node] = podOf(render('', '--kube-version', version), 'StatefulSet/quorate').containers;
-  expect(node.readinessProbe?.successThreshold).toBe(probes);
-});
+])(
+  'on Kubernetes %s, readiness needs several successful probes only if minReadySeconds is ignored',
+  (version, probes) => {
+    const [node] = podOf(render('', '--kube-version', version), 'StatefulSet/quorate').containers;
+    expect(node.readinessProbe?.successThreshold).toBe(probes);
+  },
+);

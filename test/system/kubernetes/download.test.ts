@@ -1,4 +1,6 @@
-// Runs the restore Job's download with BusyBox, as in rclone's image. It needs no API server.
+// Runs the restore Job's download with BusyBox, as in rclone's image. It needs no API server. A
+// chain is a full backup and the incremental backups after it. The download must fetch one chain up
+// to the requested time, plus the newest backup, which has the current revocations.
 
 import { execFileSync, spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
@@ -56,6 +58,7 @@ beforeAll(async () => {
 
 const dayOf = (name: string): number => Number(name.slice(6, 8));
 
+/** Returns a copy of `history` that lacks the backups of these days. */
 function bucketWithout(...days: number[]): string {
   const bucket = tempFolder();
   cpSync(history, bucket, { recursive: true });
@@ -121,7 +124,7 @@ test.each([
   expectDownload(history, args, days),
 );
 
-test('an expired base of an older chain fails neither a restore nor a check', async () => {
+test('the missing full backup of an older chain fails neither a restore nor a check', async () => {
   const bucket = bucketWithout(1);
   await expectDownload(bucket, [], [7, 8, 9]);
   expect(await kvctl(['restore', bucket, '--check'])).toMatchObject({
@@ -144,15 +147,20 @@ test.each([
   [5, ['--at=2026-01-05T12:00Z']],
   [6, ['--at=2026-01-06T12:00Z']],
   [1, ['--at=2026-01-03T12:00Z']],
-])('without the backup of day %i, a restore with %j takes no other snapshot', async (day, args) => {
-  const { status, stderr, folder } = await download(bucketWithout(day), args);
-  const failure =
-    status === 0 ? await kvctl(['restore', folder, '--print', ...args]) : { code: status, stderr };
-  expect(failure).toMatchObject({
-    code: 1,
-    stderr: expect.stringMatching(`2026010${day}T\\S+ is missing`),
-  });
-});
+])(
+  'without the backup of day %i, a restore with %j fails instead of using another snapshot',
+  async (day, args) => {
+    const { status, stderr, folder } = await download(bucketWithout(day), args);
+    const failure =
+      status === 0
+        ? await kvctl(['restore', folder, '--print', ...args])
+        : { code: status, stderr };
+    expect(failure).toMatchObject({
+      code: 1,
+      stderr: expect.stringMatching(`2026010${day}T\\S+ is missing`),
+    });
+  },
+);
 
 test('a folder with the backups of two clusters is refused', async () => {
   const [bucket, other] = [bucketWithout(), tempFolder()];
@@ -172,6 +180,6 @@ test('a time before the first backup downloads nothing', async () => {
   });
 });
 
-test('--list still gets every backup', async () => {
+test('a restore with --list downloads every backup', async () => {
   expect((await download(history, ['--list'])).days).toHaveLength(9);
 });

@@ -1,3 +1,7 @@
+// Follows the runbooks of the chart's guide on a real Kubernetes API server (see README.md).
+// `guide(heading)` returns the commands under a heading, and `operator.follow` runs them. `splitAt`
+// divides a runbook, so that a test can cause a fault or check something in the middle.
+
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -66,6 +70,7 @@ async function stopWithoutFailures(load: Client): Promise<void> {
   await load.program.stop();
 }
 
+/** Returns a kvctl command line with this identity. */
 function kvctlAs(identity: string, args: string): string {
   return `kvctl ${args} --identity prod/${identity}.pem`;
 }
@@ -132,23 +137,30 @@ async function placeVolume({ namespace }: Operator, pod: string, machine: string
   });
 }
 
-function edited(steps: readonly Step[], text: string | RegExp, replacement: string): Step[] {
+function replaceInCommands(
+  steps: readonly Step[],
+  text: string | RegExp,
+  replacement: string,
+): Step[] {
   return steps.map((step) => ({ ...step, command: step.command.replace(text, replacement) }));
 }
 
 function withFlags(steps: readonly Step[], flags: string): Step[] {
-  return edited(steps, /^helm install .*/, `$& ${flags}`);
+  return replaceInCommands(steps, /^helm install .*/, `$& ${flags}`);
 }
 
-/** Follows the runbook for any pod, without `verify`, which sees the writes of a load as differences. */
+/**
+ * Follows the runbook for any pod. It skips `verify`, which would report the writes of a running
+ * load as differences.
+ */
 async function replaceVolume(operator: Operator, pod: string): Promise<void> {
-  for (const { command } of edited(guide('Replace a volume'), 'quorate-1', pod))
+  for (const { command } of replaceInCommands(guide('Replace a volume'), 'quorate-1', pod))
     if (!command.endsWith('verify')) await operator.run(command);
 }
 
 /** `sts/quorate` may select any ready pod. The hardest case is the one that is being removed. */
 function removingFrom(pod: string, steps: readonly Step[]): Step[] {
-  return edited(steps, /sts\/quorate(?= -- kvctl cluster remove)/, pod);
+  return replaceInCommands(steps, /sts\/quorate(?= -- kvctl cluster remove)/, pod);
 }
 
 test.concurrent(
@@ -157,6 +169,7 @@ test.concurrent(
     inNamespace('assigned-ids', async (operator) => {
       const noIds = "--set-json 'podSecurityContext={}'";
       await install(operator, noIds);
+      // The user id that assigned-ids.yml gives to the pods, as OpenShift would.
       expect(operator.pod('quorate-0').object.spec.securityContext.runAsUser).toBe(1_000_680_000);
       await operator.run('kvctl cert add billing --role orders --in prod');
       await operator.run(kvctlAs('admin', 'role set orders --write orders/'));
@@ -170,7 +183,7 @@ test.concurrent(
       ).toContain('"kind":"CronJob","name":"quorate-backup"');
       const [reinstall, restore] = splitAt(guide('Restore'), 'helm template');
       const restoreWith = (flag: string): Step[] =>
-        edited(restore, '--show-only', `${flag} --show-only`);
+        replaceInCommands(restore, '--show-only', `${flag} --show-only`);
 
       // Repair one key from the backup volume.
       await operator.run(kvctlAs('billing', 'put orders/1 damaged'));
@@ -367,8 +380,9 @@ test.concurrent('with quorate-0 down, a waiting stop says why, and a restore nee
       kubectl -n $NS set image sts/quorate quorate=${MISSING_IMAGE}
       kubectl -n $NS wait sts/quorate --for=jsonpath={.status.observedGeneration}=3
       kubectl -n $NS delete pod quorate-0`);
-    // Until then, the others would take its absence for the beginning of a shutdown.
-    const turnEnded = sleep(STOP_INTENT_TTL_MS);
+    // Until quorate-0's intent to stop expires, the others take its absence for the start of a
+    // shutdown.
+    const stopIntentExpired = sleep(STOP_INTENT_TTL_MS);
     await operator.until('quorate-0 is scheduled again', () => operator.nodes.length === 4);
     await operator.follow(guide('Zones'));
     await operator.fail(HELM_TEST);
@@ -384,11 +398,11 @@ test.concurrent('with quorate-0 down, a waiting stop says why, and a restore nee
         /quorate-1 is waiting to stop: [^.]*quorate-0/,
       );
 
-    await turnEnded;
+    await stopIntentExpired;
     const [uninstall, shutDown] = splitAt(guide('Uninstall'), 'kill');
     await operator.follow(uninstall);
     await operator.until('quorate-2 waits too', () => stopWaitsOf(second) !== '');
-    // Their hooks are killed.
+    // The shutdown kills the preStop hooks of both pods.
     first.mayFail = second.mayFail = true;
     await operator.follow(shutDown);
     for (const pod of [first, second])
@@ -436,7 +450,7 @@ test.concurrent('an upgrade from the chart of 0.6.0 keeps the pods, volumes and 
     operator.variables['CHART'] = 'chart';
     // That chart has no key groups.
     await operator.follow([
-      ...edited(guide('Install'), ',keyGroups=true', ''),
+      ...replaceInCommands(guide('Install'), ',keyGroups=true', ''),
       { command: ROLLOUT },
     ]);
     await operator.run(kvctlAs('shop', 'put old value'));
@@ -493,7 +507,7 @@ test.concurrent('an application reaches the cluster through the gateway in its s
 );
 
 test.concurrent(
-  'gateways lose no request in a rolling restart, and change tokens without one',
+  'gateways lose no request in a rolling restart, and accept changed tokens without a restart',
   () =>
     inNamespace('gateways', async (operator) => {
       await install(operator);
@@ -601,7 +615,7 @@ test('two cells with key groups keep their settings, and shrink and grow by a ce
     await operator.follow(guide('Uninstall'));
   }));
 
-test('no request fails while machines are drained, and that of quorate-0 dies', () =>
+test('no request fails while machines are drained, or when the machine of quorate-0 dies', () =>
   inNamespace('machines', async (operator) => {
     await install(operator);
     await operator.run(kvctlAs('shop', 'put old value'));

@@ -7,8 +7,11 @@ import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// The tests tell one story, on one cluster.
-const MARK = 'hunter2marked';
+// Tests roles and revocations through kvctl. The tests share one cluster, and depend on their
+// order. kvctl exits with 2 for wrong usage, 3 for something absent, 5 for an unavailable node, and
+// 7 for a refused identity.
+/** Is put into keys, values and identity files. The last test checks that no output has it. */
+const SECRET = 'hunter2marked';
 const folder = tempFolder();
 const fileOf = (name: string): string => join(folder, 'prod', `${name}.pem`);
 let nodes: NodeProcess[] = [];
@@ -55,7 +58,7 @@ beforeAll(async () => {
     `cert init prod --members ${nodes.map(({ id, endpoint }) => `${id}=${endpoint}`).join(',')}`,
   );
   await succeeds(undefined, 'cert add shop --role orders --in prod');
-  for (const name of ['n1', 'shop', 'admin']) appendFileSync(fileOf(name), `# ${MARK}\n`);
+  for (const name of ['n1', 'shop', 'admin']) appendFileSync(fileOf(name), `# ${SECRET}\n`);
   for (const node of nodes) node.launch();
   await eventually(
     'all nodes serve',
@@ -73,9 +76,14 @@ test('a role is in force on all nodes when kvctl role set ends', async () => {
     await succeeds('admin', 'role set orders --write orders/ --read a/ --read b/ --per-second 50'),
   ).toMatch(/in force on +n1, n2, n3/);
   expect(await succeeds('admin', 'role')).toMatch(/^orders +"a\/" "b\/" +"orders\/" +50$/m);
-  await succeeds('shop', `put orders/${MARK} ${MARK}`);
-  expect(await succeeds('shop', `get orders/${MARK}`)).toContain(MARK);
-  await fails('shop', `put ${'x'.repeat(128)}${MARK} ${MARK}`, 7, 'keys that begin with "orders/"');
+  await succeeds('shop', `put orders/${SECRET} ${SECRET}`);
+  expect(await succeeds('shop', `get orders/${SECRET}`)).toContain(SECRET);
+  await fails(
+    'shop',
+    `put ${'x'.repeat(128)}${SECRET} ${SECRET}`,
+    7,
+    'keys that begin with "orders/"',
+  );
   await fails('shop', 'scan', 7, 'must be within a single prefix');
   await fails('shop', 'verify', 7, 'needs admin');
   await fails('shop', 'role set orders --write x', 7, 'needs admin');
@@ -84,7 +92,7 @@ test('a role is in force on all nodes when kvctl role set ends', async () => {
   await succeeds('admin', 'verify');
 });
 
-test('bad input is refused with what is wrong', async () => {
+test('bad input is refused with the reason', async () => {
   await fails('admin', 'role set writer --read a', 2, 'is built in');
   await fails('admin', 'role set orders', 2, 'specify --read or --write');
   await fails('admin', 'role delete nobody', 3, 'no custom role');
@@ -92,7 +100,7 @@ test('bad input is refused with what is wrong', async () => {
   await fails('admin', 'role load prod/shop.pem', 2, 'is not JSON');
 });
 
-test('two admins at once lose no change', async () => {
+test('concurrent changes of two admins both take effect', async () => {
   await Promise.all(['a', 'b'].map((role) => succeeds('admin', `role set ${role} --read a`)));
   const saved = await succeeds('admin', 'role -o json');
   expect(JSON.parse(saved)).toMatchObject({ roles: { a: {}, b: {}, orders: {} } });
@@ -125,7 +133,7 @@ test('an admin can revoke its own name, and its next certificate works at once',
   expect(await succeeds('admin', 'role')).toMatch(/^admin +\d{4}-/m);
 });
 
-test('a change names the node that does not follow it, and a dead node can be revoked', async () => {
+test('a change names the node that has not applied it, and a dead node can be revoked', async () => {
   await nodes[2]?.stop();
   await fails('admin', 'role delete b', 5, '\n  n3: ');
   expect(await succeeds('admin', 'revoke n3')).toMatch(/in force on +n1, n2\n/);
@@ -135,7 +143,7 @@ test('all kinds of events are logged at any level, and no output shows a secret'
   const pems = ['ca', 'n1', 'n2', 'n3', 'shop', 'admin'].map((name) =>
     readFileSync(fileOf(name), 'utf8'),
   );
-  writeFileSync(fileOf('n1'), pems[1]?.replace('KEY-----\n', `KEY-----\n${MARK}`) ?? '');
+  writeFileSync(fileOf('n1'), pems[1]?.replace('KEY-----\n', `KEY-----\n${SECRET}`) ?? '');
   await eventually(
     'n1 has seen its broken file',
     () => nodes[0]?.log.includes('"audit":"identity"') === true,
@@ -151,11 +159,17 @@ test('all kinds of events are logged at any level, and no output shows a secret'
   );
   expect(logs).toMatch(/"who":"admin\/admin".*revoked shop at /);
   expect(nodes[2]?.log).toContain('"audit":"connected"');
-  const mark = Buffer.from(MARK);
+  const secretBytes = Buffer.from(SECRET);
   // Base64 has three forms of a text, by where it begins.
-  const base64 = [0, 1, 2].map((at) => mark.subarray(at, at + 9).toString('base64'));
+  const base64 = [0, 1, 2].map((at) => secretBytes.subarray(at, at + 9).toString('base64'));
   const pemLines = pems.flatMap((pem) => pem.match(/^[\w+/]{64}$/gm) ?? []);
   expect(pemLines.length).toBeGreaterThan(pems.length);
-  const secrets = [MARK, mark.toString('hex'), mark.join(','), ...base64, ...pemLines];
+  const secrets = [
+    SECRET,
+    secretBytes.toString('hex'),
+    secretBytes.join(','),
+    ...base64,
+    ...pemLines,
+  ];
   expect(secrets.filter((secret) => (logs + printed).includes(secret))).toEqual([]);
 });

@@ -1,3 +1,6 @@
+// Evaluates the shipped alert rules with promtool, on generated metrics of 20 minutes. `testRules`
+// returns promtool's complaints, so an empty string means success.
+
 import { describe, expect, test } from 'vitest';
 import { testRules } from '../../features/observability/promtool.js';
 

@@ -1,7 +1,9 @@
 import { expect, test } from 'vitest';
 import { testRules } from '../../features/observability/promtool.js';
 
-// The samples are 10 minutes apart, and the clock of promtool starts at 0.
+// Evaluates the backup alert rules with promtool. In its notation, `1x170` is the value 1 and 170
+// repetitions. The samples are 10 minutes apart, and the clock starts at 0.
+// Series of the time of the last backup, in seconds. NIGHTLY has a second backup after 24 hours.
 const NEVER = '0x170';
 const ONCE = '1x170';
 const NIGHTLY = '1x143 86400x30';
@@ -110,7 +112,7 @@ test.each<[string, boolean, Job[]]>([
   ['a later Job succeeds', false, [{ state: 'failed' }, { state: 'complete' }]],
   ['another CronJob fails', false, [{ state: 'complete' }, { state: 'failed', owner: 'report' }]],
   ['the first Job is running', false, [{ state: 'running' }]],
-])('if %s, QuorateBackupJobFailed fires: %s', async (_, fires, jobs) => {
+])('if %s, it is %s that QuorateBackupJobFailed fires', async (_, fires, jobs) => {
   const scenario = {
     interval: '10m',
     input_series: [...seriesOf('prod', 'n0', ONCE), ...jobs.flatMap(jobSeries)],

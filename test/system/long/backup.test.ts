@@ -10,35 +10,38 @@ import { eventually } from '../../support/eventually.js';
 import { resultOf, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
-const KEYS = 20_000;
-const PATIENCE_MS = 60_000;
+const KEY_COUNT = 20_000;
+const TIMEOUT_MS = 60_000;
 
-async function delay(endpoint: string, delayMs: number): Promise<void> {
-  const node = openUnaryClient(endpoint, { timeoutMs: PATIENCE_MS });
+async function injectDelay(endpoint: string, delayMs: number): Promise<void> {
+  const node = openUnaryClient(endpoint, { timeoutMs: TIMEOUT_MS });
   await node.setFaults({ ...NO_FAULT_SETTINGS, delayMs }).finally(() => node.close());
 }
 
-test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and killed nodes', async () => {
+test('a backup and a restore complete despite a full disk, Ctrl-C, a killed kvctl and killed nodes', async () => {
   await using cluster = await ProcessCluster.start(3);
-  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: PATIENCE_MS });
+  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
   await kv.putMany(
-    Array.from({ length: KEYS }, (_, i) => [`k${i}`, randomBytes(128).toString('hex')] as const),
+    Array.from(
+      { length: KEY_COUNT },
+      (_, i) => [`k${i}`, randomBytes(128).toString('hex')] as const,
+    ),
   );
   const folder = join(cluster.folder, 'backups');
   mkdirSync(folder);
-  const to = (endpoints: readonly string[]) => [
+  const argsFor = (endpoints: readonly string[]) => [
     folder,
     '--endpoints',
     endpoints.join(),
     '-o',
     'json',
   ];
-  const backup = ['backup', ...to(cluster.endpoints)];
-  const writing = async () => {
+  const backup = ['backup', ...argsFor(cluster.endpoints)];
+  const startBackupUntilWriting = async () => {
     const before = readdirSync(folder);
     const run = startKvctl(backup);
     const isNew = (name: string) => !before.includes(name) && statSync(join(folder, name)).size > 0;
-    await eventually('a part is being written', () => readdirSync(folder).some(isNew), PATIENCE_MS);
+    await eventually('a part is being written', () => readdirSync(folder).some(isNew), TIMEOUT_MS);
     return run;
   };
 
@@ -46,26 +49,26 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   const full = await startKvctl(backup, { script: 'ulimit -f 400; exec "$@"' }).ended;
   expect(`${full.code} ${full.stderr}`).toMatch(/^1 .*EFBIG/s);
   // Otherwise a backup could end before it is interrupted.
-  await Promise.all(cluster.endpoints.map((endpoint) => delay(endpoint, 100)));
+  await Promise.all(cluster.endpoints.map((endpoint) => injectDelay(endpoint, 100)));
   for (const [signal, code] of [
     ['SIGINT', 130],
     ['SIGKILL', null],
   ] as const) {
-    const { child, ended } = await writing();
+    const { child, ended } = await startBackupUntilWriting();
     child.kill(signal);
     expect((await ended).code).toBe(code);
   }
   expect(readdirSync(folder).filter((name) => !name.endsWith('.part'))).toEqual(['.lock']);
 
-  const last = await writing();
+  const survivingBackup = await startBackupUntilWriting();
   await Promise.all(cluster.nodes.slice(1).map((node) => node.stop('SIGKILL')));
   cluster.node('n2').launch();
-  await delay(cluster.node('n1').endpoint, 0);
-  expect(await resultOf(last)).toMatchObject({ keys: KEYS });
-  expect((await last.ended).stderr).toMatch(/with a new snapshot.*resuming from/s);
+  await injectDelay(cluster.node('n1').endpoint, 0);
+  expect(await resultOf(survivingBackup)).toMatchObject({ keys: KEY_COUNT });
+  expect((await survivingBackup.ended).stderr).toMatch(/with a new snapshot.*resuming from/s);
   expect(readdirSync(folder)).toHaveLength(3);
-  expect(await resultOf(startKvctl(['restore', ...to(cluster.endpoints)]))).toMatchObject({
-    unchanged: KEYS,
+  expect(await resultOf(startKvctl(['restore', ...argsFor(cluster.endpoints)]))).toMatchObject({
+    unchanged: KEY_COUNT,
   });
 
   // The pipe is full after the first pieces, so the backup is under way when n2 is killed.
@@ -80,22 +83,22 @@ test('a backup and a restore get past a full disk, Ctrl-C, a killed kvctl and ki
   expect(stdout).toContain('{"abandoned":true}');
   const check = startKvctl(['restore', '-', '--endpoints', cluster.endpoints.join(), '-o', 'json']);
   check.child.stdin.end(stdout);
-  expect(await resultOf(check)).toMatchObject({ unchanged: KEYS });
+  expect(await resultOf(check)).toMatchObject({ unchanged: KEY_COUNT });
   expect(await resultOf(startKvctl([...backup, '--full', '--keep', '1']))).toMatchObject({
     removed: [expect.stringMatching(/-full/)],
   });
 
   await using other = await ProcessCluster.start(1);
-  await using target = await connect({ endpoints: other.endpoints, timeoutMs: PATIENCE_MS });
-  const restore = ['restore', ...to(other.endpoints)];
+  await using target = await connect({ endpoints: other.endpoints, timeoutMs: TIMEOUT_MS });
+  const restore = ['restore', ...argsFor(other.endpoints)];
   const killed = startKvctl(restore);
   await eventually(
     'the restore writes',
     async () => (await target.get('k0')) !== undefined,
-    PATIENCE_MS,
+    TIMEOUT_MS,
   );
   killed.child.kill('SIGKILL');
   await killed.ended;
-  expect((await resultOf(startKvctl(restore)))['written']).toBeLessThan(KEYS);
-  expect(await resultOf(startKvctl(restore))).toMatchObject({ written: 0, unchanged: KEYS });
+  expect((await resultOf(startKvctl(restore)))['written']).toBeLessThan(KEY_COUNT);
+  expect(await resultOf(startKvctl(restore))).toMatchObject({ written: 0, unchanged: KEY_COUNT });
 });

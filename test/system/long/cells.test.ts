@@ -1,3 +1,6 @@
+// `runOn` returns kvctl's exit code, a colon, and its output. Placement is deterministic, and gives
+// 122 of the 256 partitions to the second cell.
+
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, expect, test } from 'vitest';
@@ -9,17 +12,17 @@ import { KVCTL, kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
 import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
 import { untilReady, untilState } from '../../support/readiness.js';
 
-const KEYS = 200;
-/** The last release that does not know of cells. */
-let earlier = '';
+const KEY_COUNT = 200;
+/** The kvctl of 0.9.0, the last release without cells. */
+let kvctlWithoutCells = '';
 
 beforeAll(() => {
-  earlier = kvctlOf(builtCheckout(RELEASED['0.9.0'].commit));
+  kvctlWithoutCells = kvctlOf(builtCheckout(RELEASED['0.9.0'].commit));
 }, 600_000);
 
 async function fill(endpoints: readonly string[]): Promise<void> {
   await using kv = await connect({ endpoints, timeoutMs: 30_000 });
-  await Promise.all(Array.from({ length: KEYS }, (_, n) => kv.put(`key${n}`, 'value')));
+  await Promise.all(Array.from({ length: KEY_COUNT }, (_, n) => kv.put(`key${n}`, 'value')));
 }
 
 const runOn = (node: NodeProcess, command: string) =>
@@ -32,16 +35,16 @@ async function wipe(cluster: ProcessCluster, nodes: readonly NodeProcess[]): Pro
   for (const { id } of nodes) rmSync(join(cluster.folder, id), { recursive: true });
 }
 
-test('cells that were added survive a downgrade, and changes that 0.9.0 plans', async () => {
+test('added cells survive a downgrade to 0.9.0, and a membership change made by that release', async () => {
   await using cluster = await ProcessCluster.create(7);
   const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
   const first = cluster.nodes.slice(0, 3);
   const members = first.map(({ id, endpoint }) => `${id}=${endpoint}`).join();
   for (const node of cluster.nodes) {
-    const origin = first.includes(node) ? ['--members', members] : ['--seeds', n1.endpoint];
+    const joinFlags = first.includes(node) ? ['--members', members] : ['--seeds', n1.endpoint];
     const data = join(cluster.folder, node.id);
-    node.args = ['--node', node.id, '--listen', node.endpoint, '--data', data, ...origin];
-    if (node === n2) node.program = earlier;
+    node.args = ['--node', node.id, '--listen', node.endpoint, '--data', data, ...joinFlags];
+    if (node === n2) node.program = kvctlWithoutCells;
     node.launch();
   }
   await untilReady(first);
@@ -53,14 +56,14 @@ test('cells that were added survive a downgrade, and changes that 0.9.0 plans', 
   await expect(n2.ask((client) => client.changeMembers(removal))).rejects.toThrow('kind');
   expect(await runOn(n1, 'cluster add --cells n4 n5 n6')).toMatch(/^0: .*n4 joins cell:2/s);
 
-  const restartWith = async (program: string, spare: string): Promise<void> => {
+  const restartWith = async (program: string, nonMember: string): Promise<void> => {
     await Promise.all(cluster.nodes.map((node) => node.stop()));
     for (const node of cluster.nodes) Object.assign(node, { program }).launch();
-    await untilReady(cluster.nodes.filter(({ id }) => id !== spare));
+    await untilReady(cluster.nodes.filter(({ id }) => id !== nonMember));
   };
-  await restartWith(earlier, 'n7');
+  await restartWith(kvctlWithoutCells, 'n7');
   expect(await runOn(n1, 'cluster replace n6 --with n7')).toMatch(/^0: .*n7 joins with 122 /s);
-  expect(await countOn(n1)).toBe(KEYS);
+  expect(await countOn(n1)).toBe(KEY_COUNT);
   expect(await runOn(n1, 'cluster remove n7 --dry-run')).toContain('n1 would hold 256 of 256');
 
   await restartWith(KVCTL, 'n6');
@@ -69,10 +72,10 @@ test('cells that were added survive a downgrade, and changes that 0.9.0 plans', 
   expect(await runOn(n1, 'cluster remove --cell n2')).toMatch(
     /^0: .*Members: n4, n5, n6;.*n3 is no longer needed/s,
   );
-  expect(await countOn(cluster.node('n4'))).toBe(KEYS);
+  expect(await countOn(cluster.node('n4'))).toBe(KEY_COUNT);
 });
 
-test('a cluster that starts with cells admits only nodes that agree, and notices lost folders', async () => {
+test('a cluster that starts with cells refuses a node without --cells, and notices when a cell has lost its folders', async () => {
   await using cluster = await ProcessCluster.start(6, ['--cells']);
   const [n1, n6] = [cluster.node('n1'), cluster.node('n6')];
   const { args } = n6;
@@ -80,7 +83,7 @@ test('a cluster that starts with cells admits only nodes that agree, and notices
 
   await n6.stop();
   n6.args = args.filter((arg) => arg !== '--cells');
-  for (const program of [earlier, KVCTL]) {
+  for (const program of [kvctlWithoutCells, KVCTL]) {
     Object.assign(n6, { program, log: '' }).launch();
     expect(await n6.ended()).not.toBe(0);
     expect(n6.log).toContain('WRONG_CLUSTER');
@@ -91,7 +94,7 @@ test('a cluster that starts with cells admits only nodes that agree, and notices
   await wipe(cluster, [n6]);
   n6.args = args;
   await cluster.restart();
-  expect(await countOn(n6)).toBe(KEYS);
+  expect(await countOn(n6)).toBe(KEY_COUNT);
 
   const cell = cluster.nodes.slice(3);
   await wipe(cluster, cell);
@@ -115,7 +118,7 @@ test('a cluster that starts with cells admits only nodes that agree, and notices
   // After a membership change, the folder has the member list, so the flag is no longer needed.
   await n1.stop();
   Object.assign(n1, {
-    program: earlier,
+    program: kvctlWithoutCells,
     args: n1.args.filter((arg) => arg !== '--cells'),
   }).launch();
   await untilReady(cluster.nodes.slice(0, 3));

@@ -1,3 +1,6 @@
+// Tests the faults that `npm run cluster` injects. `script` runs that command, and `succeed` also
+// requires exit code 0. The tests share one cluster.
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { listNodeSpecs, type LocalNodeSpec } from '../../../cluster/state/layout.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';

@@ -1,3 +1,5 @@
+// A "place" is an index into `ports`, and so stands for an address.
+
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
@@ -18,15 +20,15 @@ const theirs = [3, 4, 5];
 const START_MS = 100_000;
 const TIMEOUT_MS = 300_000;
 
-const at = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;
+const addressOf = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;
 
 /**
  * Starts a node with the id `id`. `places` has the addresses of n1, n2 and n3 in its member list.
  */
 function launch(data: string, id: string, places: readonly number[]): NodeProcess {
-  const list = places.map((place, i) => `n${i + 1}=${at(place)}`);
+  const list = places.map((place, i) => `n${i + 1}=${addressOf(place)}`);
   const args = ['--node', id, '--members', list.join(','), '--data', join(folder, data)];
-  const node = new NodeProcess(id, at(places[Number(id.slice(1)) - 1] ?? 0), args);
+  const node = new NodeProcess(id, addressOf(places[Number(id.slice(1)) - 1] ?? 0), args);
   node.launch();
   running.push(node);
   return node;
@@ -34,7 +36,7 @@ function launch(data: string, id: string, places: readonly number[]): NodeProces
 
 const statusOf = (node: NodeProcess) => node.status().catch(() => undefined);
 
-async function serves(node: NodeProcess, peers = 2): Promise<void> {
+async function untilServing(node: NodeProcess, peers = 2): Promise<void> {
   const holds = async (): Promise<boolean> => {
     const status = await statusOf(node);
     const connected = status?.peers.filter(({ state }) => state === 'connected') ?? [];
@@ -47,8 +49,8 @@ async function serves(node: NodeProcess, peers = 2): Promise<void> {
 
 async function startThree(name: string, places: readonly number[]): Promise<NodeProcess[]> {
   const nodes = ['n1', 'n2', 'n3'].map((id) => launch(`${name}-${id}`, id, places));
-  for (const node of nodes) await serves(node);
-  await using kv = await connect({ endpoints: [at(places[0] ?? 0)] });
+  for (const node of nodes) await untilServing(node);
+  await using kv = await connect({ endpoints: [addressOf(places[0] ?? 0)] });
   await kv.put('whose', name, { consistency: 'ALL' });
   return nodes;
 }
@@ -74,8 +76,8 @@ describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS },
 
     await b[2]?.stop('SIGTERM');
     const crossed = launch('theirs-n3', 'n3', [0, 1, 5]);
-    // Nodes of the wrong cluster refuse it. Those of its own cluster tell it the right addresses.
-    await serves(crossed);
+    // The wrong cluster refuses the node, and its own cluster tells it the right addresses.
+    await untilServing(crossed);
     expect(crossed.log).toMatch(
       /belongs to a different cluster than node n3, though both are called/,
     );
@@ -86,11 +88,11 @@ describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS },
       [3, 'theirs'],
       [5, 'theirs'],
     ] as const) {
-      await using kv = await connect({ endpoints: [at(place)] });
+      await using kv = await connect({ endpoints: [addressOf(place)] });
       expect(await kv.get('whose', { consistency: 'ALL' })).toBe(name);
     }
 
-    await using mixed = await connect({ endpoints: [at(0), at(4)] });
+    await using mixed = await connect({ endpoints: [addressOf(0), addressOf(4)] });
     await eventually('the SDK refuses one of them', () => mixed.cluster().refused.length === 1);
     expect(mixed.cluster().refused[0]?.code).toBe('WRONG_CLUSTER');
   });
@@ -99,27 +101,27 @@ describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS },
     const [n1, n2] = running;
     if (n1 === undefined || n2 === undefined) throw new Error('the first test has not run');
     const incarnation = (await statusOf(n1))?.incarnation;
-    const twin = launch('copied-unit', 'n1', [6, 1, 2]);
+    const duplicate = launch('copied-unit', 'n1', [6, 1, 2]);
     await eventually('it says why it waits', async () => {
-      const status = await statusOf(twin);
+      const status = await statusOf(duplicate);
       return status?.reason.includes(`n1 is already serving at ${n1.endpoint}`) === true;
     });
-    expect((await statusOf(twin))?.state).toBe('waiting');
+    expect((await statusOf(duplicate))?.state).toBe('waiting');
     expect(n2.log.match(/a second process claims to be n1, and is refused/g)).toHaveLength(1);
-    // It must not take the place of the real member while that restarts.
+    // The duplicate must not replace the real member during that member's restart.
     await n1.stop('SIGTERM');
     n1.launch();
-    await serves(n1);
+    await untilServing(n1);
     expect((await statusOf(n1))?.incarnation).toBe(incarnation);
-    expect((await statusOf(twin))?.state).toBe('waiting');
+    expect((await statusOf(duplicate))?.state).toBe('waiting');
 
-    // Once the real member is gone for good, it counts as that member, moved and with an empty
-    // disk.
+    // Once the real member is gone for good, the duplicate counts as that member, with a new
+    // address and an empty disk.
     await n1.stop('SIGTERM');
-    await twin.stop('SIGTERM');
-    twin.launch();
-    await serves(twin);
-    await using kv = await connect({ endpoints: [at(6)] });
+    await duplicate.stop('SIGTERM');
+    duplicate.launch();
+    await untilServing(duplicate);
+    await using kv = await connect({ endpoints: [addressOf(6)] });
     expect(await kv.get('whose', { consistency: 'ALL' })).toBe('ours');
   });
 });

@@ -1,3 +1,7 @@
+// Operators copy data folders, for example to a staging cluster. A copy has the identity of its
+// original, and must never be mistaken for it. A "place" is an index into `ports`, and so stands
+// for an address. `[3, 1, 2]` is a member list in which only n1 has a new address.
+
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test } from 'vitest';
@@ -27,9 +31,9 @@ afterEach(async () => {
   await Promise.all(running.splice(0).map((node) => node.stop('SIGKILL')));
 });
 
-const at = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;
+const addressOf = (place: number): string => `127.0.0.1:${ports[place] ?? 0}`;
 const membersAt = (places: readonly number[]) =>
-  places.map((place, i) => ({ id: `n${i + 1}`, address: at(place), zone: 'default' }));
+  places.map((place, i) => ({ id: `n${i + 1}`, address: addressOf(place), zone: 'default' }));
 
 function serve(id: string, data: string, ...flags: string[]): NodeProcess {
   const node = new NodeProcess(id, '', ['--data', join(folder, data, id), ...flags]);
@@ -41,7 +45,7 @@ function serve(id: string, data: string, ...flags: string[]): NodeProcess {
 /** Starts `id` on its folder in `data`. Its seeds are always those of the original cluster. */
 function launch(id: string, data: string, places = ORIGINAL, ...flags: string[]): NodeProcess {
   const members = membersAt(places).map((member) => `${member.id}=${member.address}`);
-  const seeds = ORIGINAL.map(at).join();
+  const seeds = ORIGINAL.map(addressOf).join();
   return serve(id, data, '--node', id, '--members', members.join(), '--seeds', seeds, ...flags);
 }
 
@@ -49,31 +53,36 @@ const stop = (...nodes: NodeProcess[]) => Promise.all(nodes.map((node) => node.s
 const copy = (from: string, to: string) =>
   cpSync(join(folder, from), join(folder, to), { recursive: true });
 
-async function untilDone(place: number, words: string): Promise<void> {
-  await eventually(words, async () => (await kvctl(words, { endpoints: [at(place)] })).code === 0);
+async function untilKvctlSucceeds(place: number, words: string): Promise<void> {
+  await eventually(
+    words,
+    async () => (await kvctl(words, { endpoints: [addressOf(place)] })).code === 0,
+  );
 }
 
-async function untilSaid(place: number, words: string, text: string): Promise<string> {
+async function untilKvctlPrints(place: number, words: string, text: string): Promise<string> {
   let said = '';
   await eventually(`${words} says "${text}"`, async () => {
-    const { stdout, stderr } = await kvctl(words, { endpoints: [at(place)] });
+    const { stdout, stderr } = await kvctl(words, { endpoints: [addressOf(place)] });
     said = stdout + stderr;
     return said.includes(text);
   }).catch((error: Error) => expect.fail(`${error.message}\n${said}`));
   return said;
 }
 
-/** Stores the key, and waits until the cluster has its identity, by which emptied nodes know each other. */
-async function establish(value: string): Promise<void> {
-  await untilDone(0, 'cluster status');
-  await untilDone(0, `put key ${value} --consistency ALL`);
+/** Nodes with emptied folders recognize their cluster by its identity, so the tests need one. */
+async function storeKeyAndAwaitIdentity(value: string): Promise<void> {
+  await untilKvctlSucceeds(0, 'cluster status');
+  await untilKvctlSucceeds(0, `put key ${value} --consistency ALL`);
   await eventually('the cluster has an identity', () =>
     running.every(({ log }) => log.includes('cluster.identified')),
   );
 }
 
 const valueAt = async (place: number, flags = '') =>
-  (await kvctl(`get key --consistency ALL${flags}`, { endpoints: [at(place)] })).stdout.trim();
+  (
+    await kvctl(`get key --consistency ALL${flags}`, { endpoints: [addressOf(place)] })
+  ).stdout.trim();
 
 test.each([false, true])(
   'a cluster and its copy stay apart, although the copy starts first and has old seeds (TLS: %s)',
@@ -84,8 +93,8 @@ test.each([false, true])(
     const start = (id: string, data: string, places: number[]) =>
       launch(id, data, places, ...(tls ? ['--identity', join(ca, `${id}.pem`)] : []));
     const first = IDS.map((id) => start(id, 'original', ORIGINAL));
-    await untilDone(0, `cluster zone n3 east${admin}`);
-    await untilDone(0, `put key original --consistency ALL${admin}`);
+    await untilKvctlSucceeds(0, `cluster zone n3 east${admin}`);
+    await untilKvctlSucceeds(0, `put key original --consistency ALL${admin}`);
     await stop(...first);
     // The folder of n3 is not copied.
     for (const id of ['n1', 'n2']) copy(`original/${id}`, `staging/${id}`);
@@ -94,143 +103,149 @@ test.each([false, true])(
     for (const id of ['n2', 'n3']) start(id, 'original', ORIGINAL);
     await eventually('it ignores its seeds', () => early.log.includes('is ignored'));
     for (const id of ['n2', 'n3']) start(id, 'staging', STAGING);
-    await untilDone(3, `put key staging --consistency ALL${admin}`);
-    await untilDone(5, `cluster zone n2 west${admin}`);
+    await untilKvctlSucceeds(3, `put key staging --consistency ALL${admin}`);
+    await untilKvctlSucceeds(5, `cluster zone n2 west${admin}`);
     start('n1', 'original', ORIGINAL);
 
     for (const [place, value] of [
       [0, 'original'],
       [5, 'staging'],
     ] as const) {
-      await untilDone(place, `cluster status${admin}`);
+      await untilKvctlSucceeds(place, `cluster status${admin}`);
       expect(await valueAt(place, admin)).toBe(value);
     }
-    expect((await kvctl(`cluster placement${admin}`, { endpoints: [at(0)] })).stdout).not.toContain(
-      'west',
-    );
+    expect(
+      (await kvctl(`cluster placement${admin}`, { endpoints: [addressOf(0)] })).stdout,
+    ).not.toContain('west');
   },
 );
 
-test('a copy of one folder serves nothing and names no address, also while its original is down', async () => {
+test('a copy of one folder serves nothing and gives clients no member addresses, also while its original is down', async () => {
   const [n1] = IDS.map((id) => launch(id, 'original')) as [NodeProcess];
-  await establish('original');
+  await storeKeyAndAwaitIdentity('original');
   await stop(n1);
   copy('original/n1', 'staging/n1');
   n1.launch();
-  await untilDone(0, 'cluster status');
-  await untilDone(1, 'put key original --consistency ALL');
+  await untilKvctlSucceeds(0, 'cluster status');
+  await untilKvctlSucceeds(1, 'put key original --consistency ALL');
   await stop(n1);
 
   launch('n1', 'staging', [3, 1, 2]);
-  await untilSaid(3, 'cluster status', 'This node is a copy, or has been replaced: stop it');
-  await using kv = await connect({ endpoints: at(3), timeoutMs: 1_000 });
+  await untilKvctlPrints(3, 'cluster status', 'This node is a copy, or has been replaced: stop it');
+  await using kv = await connect({ endpoints: addressOf(3), timeoutMs: 1_000 });
   expect(kv.cluster().members.map(({ address }) => address)).toEqual(IDS.map(() => NO_ADDRESS));
   await expect(kv.put('key', 'staging', { consistency: 'ONE' })).rejects.toThrow();
-  expect((await kvctl('node status n2', { endpoints: [at(3)] })).stderr).toContain(
+  expect((await kvctl('node status n2', { endpoints: [addressOf(3)] })).stderr).toContain(
     'n2 cannot be reached',
   );
   n1.launch();
-  await untilDone(0, 'cluster status');
+  await untilKvctlSucceeds(0, 'cluster status');
   expect(await valueAt(0)).toBe('original');
 });
 
 test('a replaced machine stays refused while its successor restarts, and doctor says to stop it', async () => {
   const [former] = IDS.map((id) => launch(id, 'original')) as [NodeProcess];
-  await establish('value');
+  await storeKeyAndAwaitIdentity('value');
   await stop(former);
   const successor = launch('n1', 'new', [3, 1, 2]);
-  await untilDone(1, 'cluster status');
+  await untilKvctlSucceeds(1, 'cluster status');
 
   former.launch();
-  expect(await untilSaid(1, 'doctor', `The process at ${at(0)}`)).toContain('-> Stop it');
+  expect(await untilKvctlPrints(1, 'doctor', `The process at ${addressOf(0)}`)).toContain(
+    '-> Stop it',
+  );
   await stop(successor);
-  const seedIsIgnored = `the seed ${at(0)} is ignored`;
+  const seedIsIgnored = `the seed ${addressOf(0)} is ignored`;
   await eventually(seedIsIgnored, () => running.some(({ log }) => log.includes(seedIsIgnored)));
   successor.launch();
-  await untilDone(1, 'cluster status');
-  const { stdout } = await kvctl('cluster status', { endpoints: [at(0), at(1)] });
-  expect(stdout).toContain(at(3));
+  await untilKvctlSucceeds(1, 'cluster status');
+  const { stdout } = await kvctl('cluster status', { endpoints: [addressOf(0), addressOf(1)] });
+  expect(stdout).toContain(addressOf(3));
   expect(former.log).not.toContain('replica.forgot');
 });
 
 test.each([false, true])(
-  'two nodes that start before their volumes come back by themselves (member change: %s)',
+  'two nodes that first start without their volumes recover once the volumes are back (member change: %s)',
   async (hasChanged) => {
     const [n1, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
-    if (hasChanged) await untilDone(0, 'cluster zone n3 east');
-    await establish('value');
+    if (hasChanged) await untilKvctlSucceeds(0, 'cluster zone n3 east');
+    await storeKeyAndAwaitIdentity('value');
     await stop(n1, n2);
-    await untilSaid(2, 'cluster status', 'kvctl cluster rescue --lost n1,n2');
-    await untilSaid(2, 'doctor', 'kvctl cluster rescue --lost n1,n2');
+    await untilKvctlPrints(2, 'cluster status', 'kvctl cluster rescue --lost n1,n2');
+    await untilKvctlPrints(2, 'doctor', 'kvctl cluster rescue --lost n1,n2');
 
     const empty = ['n1', 'n2'].map((id) => launch(id, 'unmounted'));
     const step = 'If their folders still exist';
-    await untilSaid(2, 'cluster status', step);
-    expect(await untilSaid(2, 'doctor', `-> ${step}`)).not.toContain('-> Wait');
+    await untilKvctlPrints(2, 'cluster status', step);
+    expect(await untilKvctlPrints(2, 'doctor', `-> ${step}`)).not.toContain('-> Wait');
     await stop(...empty);
     for (const node of [n1, n2]) node.launch();
-    await untilDone(2, 'cluster status');
+    await untilKvctlSucceeds(2, 'cluster status');
     expect(await valueAt(0)).toBe('value');
     expect(n1.log + n2.log).not.toContain('replica.forgot');
   },
 );
 
 test.each([false, true])(
-  'the step that status names after two lost disks brings the cluster back (member change: %s)',
+  'after two disks are lost, the advice of cluster status brings the cluster back (member change: %s)',
   async (hasChanged) => {
     const [n1, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
-    if (hasChanged) await untilDone(0, 'cluster zone n3 east');
-    await establish('value');
+    if (hasChanged) await untilKvctlSucceeds(0, 'cluster zone n3 east');
+    await storeKeyAndAwaitIdentity('value');
     await stop(n1, n2);
     const [named] = ['n1', 'n2'].map((id) => launch(id, 'new')) as [NodeProcess];
-    await untilSaid(2, 'cluster status', 'data held only by them is lost');
+    await untilKvctlPrints(2, 'cluster status', 'data held only by them is lost');
     await stop(named);
     launch('n1', 'new', ORIGINAL, '--trust-folder');
-    await untilDone(2, 'cluster status');
+    await untilKvctlSucceeds(2, 'cluster status');
     expect(await valueAt(0)).toBe('value');
   },
 );
 
 test('a member change that a copy cannot make is not sent to the original', async () => {
   const first = IDS.map((id) => launch(id, 'original'));
-  await untilDone(0, 'cluster zone n3 east');
+  await untilKvctlSucceeds(0, 'cluster zone n3 east');
   await stop(...first);
   copy('original/n1', 'staging/n1');
   for (const node of first) node.launch();
-  await untilDone(0, 'cluster status');
+  await untilKvctlSucceeds(0, 'cluster status');
 
   launch('n1', 'staging', STAGING);
-  await untilDone(3, 'cluster placement');
-  expect((await kvctl('cluster zone n2 west', { endpoints: [at(3)] })).code).not.toBe(0);
-  expect((await kvctl('cluster placement', { endpoints: [at(0)] })).stdout).not.toContain('west');
+  await untilKvctlSucceeds(3, 'cluster placement');
+  expect((await kvctl('cluster zone n2 west', { endpoints: [addressOf(3)] })).code).not.toBe(0);
+  expect((await kvctl('cluster placement', { endpoints: [addressOf(0)] })).stdout).not.toContain(
+    'west',
+  );
 });
 
-test('a copy that differs only in where it listens names no address before it is accepted', async () => {
+test('a copy that differs only in where it listens gives clients no member addresses before it is accepted', async () => {
   const first = IDS.map((id) => launch(id, 'original'));
-  await establish('original');
+  await storeKeyAndAwaitIdentity('original');
   await stop(...first);
   copy('original/n1', 'staging/n1');
 
-  launch('n1', 'staging', ORIGINAL, '--listen', at(3));
-  await untilDone(3, 'cluster placement');
-  await using kv = await connect({ endpoints: at(3) });
+  launch('n1', 'staging', ORIGINAL, '--listen', addressOf(3));
+  await untilKvctlSucceeds(3, 'cluster placement');
+  await using kv = await connect({ endpoints: addressOf(3) });
   expect(kv.cluster().members.map(({ address }) => address)).toEqual(IDS.map(() => NO_ADDRESS));
 });
 
 test('a rebuilt member with old settings finds the successor once the replaced machine is stopped', async () => {
   const [former, n2] = IDS.map((id) => launch(id, 'original')) as [NodeProcess, NodeProcess];
-  await establish('value');
+  await storeKeyAndAwaitIdentity('value');
   await stop(former);
   launch('n1', 'new', [3, 1, 2]);
-  await untilDone(1, 'cluster status');
+  await untilKvctlSucceeds(1, 'cluster status');
   former.launch();
-  await untilSaid(1, 'doctor', `The process at ${at(0)}`);
+  await untilKvctlPrints(1, 'doctor', `The process at ${addressOf(0)}`);
 
   await stop(n2);
   const rebuilt = launch('n2', 'new');
-  await eventually('n2 knows that it has forgotten', () => rebuilt.log.includes('replica.forgot'));
-  await untilDone(3, 'put key later --consistency QUORUM');
+  await eventually('n2 knows that it has lost its data', () =>
+    rebuilt.log.includes('replica.forgot'),
+  );
+  await untilKvctlSucceeds(3, 'put key later --consistency QUORUM');
   await stop(former);
-  await untilDone(3, 'cluster status');
+  await untilKvctlSucceeds(3, 'cluster status');
   expect(await valueAt(3)).toBe('later');
 });

@@ -1,3 +1,5 @@
+// Tests the `cost` benchmark itself, which counts the instructions of a request in two builds.
+
 import { spawnSync } from 'node:child_process';
 import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -5,12 +7,12 @@ import { expect, onTestFinished, test } from 'vitest';
 import { ROOT } from '../../support/paths.js';
 import { removeTempFolder, tempFolder } from '../../support/temp-folder.js';
 
-/** A little over 3% of a put. */
+/** Adds a little over 3% to the instructions of a put. */
 const PLANTED_LOOP = 'for (let i = 0; i < 2900; i++) planted = (Math.imul(planted, 31) + i) | 0;';
 
 const RUN_TIMEOUT_MS = 600_000;
 
-/** Runs the benchmark of this checkout beside the repository's build. */
+/** Compares the cost of a put in `checkout` with its cost in the repository's build. */
 function countPuts(checkout: string) {
   const args = ['cost', '--rows', 'put-1', '--beside', ROOT, '--functions', '1'];
   const program = join(checkout, 'dist/test/bench/main.js');
@@ -40,6 +42,7 @@ function plantLoop(): string {
   for (const name of ['node_modules', 'proto', 'test'])
     symlinkSync(join(ROOT, name), join(copy, name));
   mkdirSync(join(copy, 'cluster/docs'), { recursive: true });
+  // A note about an earlier release must not excuse the increase.
   writeFileSync(join(copy, 'cluster/docs/releases.md'), '\n## 0.10.0\n`put-1` got dearer.');
   const file = join(copy, 'dist/src/core/records/record.js');
   const planted = readFileSync(file, 'utf8').replace(

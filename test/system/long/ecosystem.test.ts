@@ -6,8 +6,9 @@ import { ROOT } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// The packed package in a project of its own, with the libraries that its adapters are for, and
-// with the frameworks and test runners in which programs use it.
+// Installs the packed package in a project of its own, together with the libraries that it has
+// adapters for, and with common frameworks and test runners. The constants are programs that the
+// tests at the end of the file write into that project and run.
 
 const LIBRARIES = [
   'keyv@5.6.0',
@@ -30,7 +31,7 @@ const LIBRARIES = [
   'jsdom@26.1.0',
 ];
 
-const KEYV = `
+const KEYV_TESTS = `
 import suite, { keyvIteratorTests } from '@keyv/test-suite';
 import Keyv from 'keyv';
 import { KeyvQuorate } from 'quorate/keyv';
@@ -43,7 +44,7 @@ suite(vitest, Keyv, () => new KeyvQuorate(store.kv));
 keyvIteratorTests(vitest, Keyv, () => new KeyvQuorate(store.kv));
 `;
 
-const CACHES = `
+const CACHE_TESTS = `
 import { createCache } from 'cache-manager';
 import Keyv from 'keyv';
 import Keyv6 from 'keyv-6';
@@ -98,8 +99,8 @@ test('cache-manager sees the writes that it does not wait for', async () => {
 });
 `;
 
-/** A module of a project with `module: commonjs`, which cannot await at its top. */
-const REQUIRING = `
+/** A module of a project with `module: commonjs`, which has no top-level await. */
+const COMMONJS_TYPESCRIPT_PROGRAM = `
 import session = require('express-session');
 import { createClient } from 'quorate';
 import { quorateStore } from 'quorate/express-session';
@@ -122,7 +123,7 @@ startTestStore().then(async (store) => {
 });
 `;
 
-const APPLICATION = `
+const ADAPTERS_PROGRAM = `
 import { once } from 'node:events';
 import express from 'express';
 import session from 'express-session';
@@ -171,7 +172,7 @@ console.log(await visit(), await visit(), await store.advance(62_000).then(visit
 server.close();
 `;
 
-const COMMONJS = `
+const BUNDLES_PROGRAM = `
 const { startTestStore } = require('quorate/testing');
 startTestStore().then(async (store) => {
   for (const file of ['./bundled.mjs', './bundled.cjs']) {
@@ -183,7 +184,7 @@ startTestStore().then(async (store) => {
 });
 `;
 
-const NODES = `
+const NODES_PROGRAM = `
 import { spawn } from 'node:child_process';
 import { connect } from 'quorate';
 import { startNode } from 'quorate/node';
@@ -205,7 +206,7 @@ try {
 }
 `;
 
-const SUITE = `
+const SDK_TESTS = `
 import { bytesCodec, connect, jsonCodec, KvError, SagaAbort } from 'quorate';
 import { startTestStore } from 'quorate/testing';
 
@@ -257,7 +258,7 @@ test('watches, jobs and sagas', async () => {
 `;
 
 /** Each router has its own copy of the SDK, and both use the connection of the first. */
-const NEXT = {
+const NEXT_ROUTERS_FILES = {
   'web/visit.js': `
 import { connect, jsonCodec, KvError, SagaAbort } from 'quorate';
 
@@ -314,7 +315,7 @@ const READS = {
 };
 
 /** With `cacheComponents`, a page may use neither the clock nor randomness before its first I/O. */
-const PRERENDERED = {
+const NEXT_PRERENDER_FILES = {
   'cached/next.config.js': `
 export default { cacheComponents: true, experimental: { cpus: 1, turbopackMinify: false, turbopackSourceMaps: false } };
 `,
@@ -353,7 +354,7 @@ process.exit();
 `,
 };
 
-const NITRO = {
+const NITRO_FILES = {
   'site/nitro.config.js': `
 const mount = { driver: 'quorate/unstorage', endpoints: process.env.ENDPOINTS, strict: true };
 export default {
@@ -438,12 +439,12 @@ beforeAll(() => {
 });
 
 test("the adapter for keyv passes keyv's own tests", () => {
-  writeFileSync(join(app, 'keyv.test.js'), KEYV);
+  writeFileSync(join(app, 'keyv.test.js'), KEYV_TESTS);
   expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'keyv')).toMatch(/Tests +\d\d+ passed/);
 });
 
 test('the adapter for keyv works in keyv 6 and cache-manager', () => {
-  writeFileSync(join(app, 'caches.test.js'), CACHES);
+  writeFileSync(join(app, 'caches.test.js'), CACHE_TESTS);
   expect(run('npx', 'vitest', 'run', '--testTimeout=60000', 'caches')).toMatch(/Tests +3 passed/);
 });
 
@@ -451,7 +452,7 @@ test('a project with module: commonjs finds all types, and needs no await to con
   const folder = join(app, 'commonjs');
   mkdirSync(folder);
   writeFileSync(join(folder, 'package.json'), '{}');
-  writeFileSync(join(folder, 'main.ts'), REQUIRING);
+  writeFileSync(join(folder, 'main.ts'), COMMONJS_TYPESCRIPT_PROGRAM);
   // Up to release 5 of TypeScript, such a project ignores `exports`.
   const project = ['--strict', '--skipLibCheck', '--target', 'es2022', '--module', 'commonjs'];
   run('npx', 'tsc', ...project, 'commonjs/main.ts');
@@ -461,7 +462,7 @@ test('a project with module: commonjs finds all types, and needs no await to con
 });
 
 test('the adapters fit the types of their libraries, and work in them', () => {
-  writeFileSync(join(app, 'app.ts'), APPLICATION);
+  writeFileSync(join(app, 'app.ts'), ADAPTERS_PROGRAM);
   const project = ['--strict', '--skipLibCheck', '--target', 'es2022', '--module', 'nodenext'];
   run(join(ROOT, 'node_modules/.bin/tsc'), ...project, 'app.ts');
   expect(run(process.execPath, 'app.js')).toBe(
@@ -470,13 +471,13 @@ test('the adapters fit the types of their libraries, and work in them', () => {
 });
 
 test('an embedded node and kvctl dev serve from the installed package', async () => {
-  writeFileSync(join(app, 'nodes.js'), NODES);
+  writeFileSync(join(app, 'nodes.js'), NODES_PROGRAM);
   expect(run(process.execPath, 'nodes.js', ...(await freePorts(2)).map(String))).toBe('1\n2\n');
 });
 
 test('the package can be required, and esbuild bundles the SDK in both formats', () => {
   writeFileSync(join(app, 'sdk.js'), "export { connect } from 'quorate';");
-  writeFileSync(join(app, 'main.cjs'), COMMONJS);
+  writeFileSync(join(app, 'main.cjs'), BUNDLES_PROGRAM);
   const bundle = ['esbuild', 'sdk.js', '--bundle', '--platform=node'];
   run('npx', ...bundle, '--outfile=bundled.cjs');
   run('npx', ...bundle, '--outfile=bundled.mjs', '--format=esm');
@@ -490,14 +491,14 @@ test.each([
   ['jest', [...JEST, '--env=node', '--json']],
   ['jest in jsdom', [...JEST, '--env=jsdom', '--json']],
   ['vitest in jsdom', [...VITEST, '--environment=jsdom', '--reporter=json']],
-])('a suite passes under %s', (_, runner) => {
-  writeFileSync(join(app, 'suite.test.js'), SUITE);
+])('tests that use the SDK pass under %s', (_, runner) => {
+  writeFileSync(join(app, 'suite.test.js'), SDK_TESTS);
   const report = run(process.execPath, ...runner, '--testTimeout=60000', 'suite.test.js');
   expect(JSON.parse(report)).toMatchObject({ numPassedTests: 3, numFailedTests: 0 });
 });
 
 test('both routers of Next.js recognize the errors of a connection that they share', () => {
-  writeFiles(NEXT);
+  writeFiles(NEXT_ROUTERS_FILES);
   run('npx', 'next', 'build', 'web');
   expect(run(process.execPath, 'serve.js')).toContain(
     '[1,true,"declined 1"]\n[2,true,"declined 1"]\n',
@@ -505,12 +506,12 @@ test('both routers of Next.js recognize the errors of a connection that they sha
 });
 
 test('Next.js builds a page of reads with cacheComponents, and runs them for each request', () => {
-  writeFiles(PRERENDERED);
+  writeFiles(NEXT_PRERENDER_FILES);
   const page = run(process.execPath, 'prerender.js');
   for (const name of Object.keys(READS)) expect(page).toContain(`<p>${name}=1</p>`);
 });
 
 test('Nitro mounts the driver by name, and serves a cached route during an outage', () => {
-  writeFiles(NITRO);
+  writeFiles(NITRO_FILES);
   expect(run(process.execPath, 'nitro.js')).toBe(`[ 'a' ] {"n":1}\n1\ntrue\n`);
 });

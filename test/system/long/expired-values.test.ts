@@ -7,7 +7,7 @@ import { connectTo, startOnFaultyDisks } from '../disk/on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
 
-test('disks that are full of expired values take puts again while a node is down', async () => {
+test('disks that are full of expired values accept puts again while a node is down', async () => {
   await using cluster = await startOnFaultyDisks(3, (disk) =>
     disk.set({ kind: 'capacity', value: 60 * MIB }),
   );
@@ -23,6 +23,7 @@ test('disks that are full of expired values take puts again while a node is down
   expect(await put('refused')).toBe('DISK_FULL');
 
   let stored = 0;
+  // 40 values of 0.25 MiB.
   const storesTenMib = async () => (await put(`again/${stored}`)) === 'stored' && ++stored === 40;
   await eventually('the space is back', storesTenMib, 400_000);
   // Only n1 must serve, because the disks of the others may be full again.

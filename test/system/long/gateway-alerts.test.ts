@@ -1,7 +1,9 @@
 import { expect, test } from 'vitest';
 import { testRules } from '../../features/observability/promtool.js';
 
-// The samples are a minute apart, and the clock of promtool starts at 0.
+// Evaluates the gateway's alert rules with promtool. In its notation, `1x20` is the value 1 and 20
+// repetitions, and `0+40x20` starts at 0 and grows by 40 in each of 20 steps. The samples are a
+// minute apart, and the clock starts at 0.
 const DAY_SECONDS = 86_400;
 const UP = 'up{}';
 const READY = 'quorate_gateway_ready{}';
@@ -39,22 +41,27 @@ const seriesOf = (namespace: string, gateways: readonly Gateway[]) =>
   );
 
 const NODE = 'job="quorate",namespace="prod",instance="n1",node="n1"';
-const BYSTANDERS = [
+/** A healthy node, and a busy gateway in another namespace. Neither may affect the alerts. */
+const UNRELATED_SERIES = [
   { series: `up{${NODE}}`, values: '1x20' },
   { series: `quorate_info{${NODE},cluster="shop"}`, values: '1x20' },
   { series: `quorate_state{${NODE},state="serving"}`, values: '1x20' },
   ...seriesOf('staging', [{ ...HEALTHY, [requests(200)]: '0+1000000x20' }]),
 ];
 
-const oneWith = (changes: Gateway): Gateway[] => [HEALTHY, { ...HEALTHY, ...changes }];
+const twoGatewaysOneWith = (changes: Gateway): Gateway[] => [HEALTHY, { ...HEALTHY, ...changes }];
 
 test.each<[string, string[], Gateway[]]>([
-  ['the gateways are healthy', [], oneWith({})],
-  ['2% of the requests fail', ['Failing'], oneWith({ [requests(503)]: '0+40x20' })],
-  ['0.5% of the requests fail', [], oneWith({ [requests(504)]: '0+10x20' })],
-  ['requests failed for three minutes', [], oneWith({ [requests(503)]: '0x14 300+300x2 900x2' })],
-  ['clients make mistakes', [], oneWith({ [requests(404)]: '0+900x20' })],
-  ['health checks fail', [], oneWith({ [requests(503, '')]: '0+900x20' })],
+  ['the gateways are healthy', [], twoGatewaysOneWith({})],
+  ['2% of the requests fail', ['Failing'], twoGatewaysOneWith({ [requests(503)]: '0+40x20' })],
+  ['0.5% of the requests fail', [], twoGatewaysOneWith({ [requests(504)]: '0+10x20' })],
+  [
+    'requests failed for three minutes',
+    [],
+    twoGatewaysOneWith({ [requests(503)]: '0x14 300+300x2 900x2' }),
+  ],
+  ['clients make mistakes', [], twoGatewaysOneWith({ [requests(404)]: '0+900x20' })],
+  ['health checks fail', [], twoGatewaysOneWith({ [requests(503, '')]: '0+900x20' })],
   ['one gateway is down', [], [HEALTHY, DOWN]],
   ['one gateway is not ready', [], [HEALTHY, UNREADY]],
   ['no gateway is ready', ['Failing'], [UNREADY, DOWN]],
@@ -62,16 +69,20 @@ test.each<[string, string[], Gateway[]]>([
   [
     'an identity is revoked',
     ['Disconnected'],
-    oneWith({ [CONNECTED]: '0x20', [requests(502)]: '0+900x20' }),
+    twoGatewaysOneWith({ [CONNECTED]: '0x20', [requests(502)]: '0+900x20' }),
   ],
-  ['an identity has just lost its connection', [], oneWith({ [CONNECTED]: '1x17 0x2' })],
-  ['a file of tokens is unreadable', ['FileInvalid'], oneWith({ [TOKEN_FILES]: '2x20' })],
-  ['an HTTPS file is invalid', ['FileInvalid'], oneWith({ [HTTPS_FILES]: '1x20' })],
-  ['an HTTPS file is being replaced', [], oneWith({ [HTTPS_FILES]: '0x18 1x1' })],
+  ['an identity has just lost its connection', [], twoGatewaysOneWith({ [CONNECTED]: '1x17 0x2' })],
+  [
+    'a file of tokens is unreadable',
+    ['FileInvalid'],
+    twoGatewaysOneWith({ [TOKEN_FILES]: '2x20' }),
+  ],
+  ['an HTTPS file is invalid', ['FileInvalid'], twoGatewaysOneWith({ [HTTPS_FILES]: '1x20' })],
+  ['an HTTPS file is being replaced', [], twoGatewaysOneWith({ [HTTPS_FILES]: '0x18 1x1' })],
   [
     'a certificate has 13 days left',
     ['CertificateEnds'],
-    oneWith({ [EXPIRY]: `${13 * DAY_SECONDS}x20` }),
+    twoGatewaysOneWith({ [EXPIRY]: `${13 * DAY_SECONDS}x20` }),
   ],
 ])('if %s, the only alerts are %j', async (_, names, gateways) => {
   const check = {
@@ -82,6 +93,6 @@ test.each<[string, string[], Gateway[]]>([
       value: 1,
     })),
   };
-  const input_series = [...BYSTANDERS, ...seriesOf('prod', gateways)];
+  const input_series = [...UNRELATED_SERIES, ...seriesOf('prod', gateways)];
   expect(await testRules({ interval: '1m', input_series, promql_expr_test: [check] })).toBe('');
 });

@@ -1,4 +1,4 @@
-// The gateway beside the local cluster, with clients that are not ours.
+// Uses the gateway with third-party clients: curl, Python, and a client generated from OpenAPI.
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -27,7 +27,7 @@ afterAll(() => cleanUp());
 
 const shell = (script: string) => runShell(script, cwd);
 
-/** The manual's keys and names in braces, which curl would take for a pattern. */
+/** The manual with braces around its keys and names. By default, curl expands braces. */
 const PAGE_WITH_BRACES = PAGE.replaceAll(/^```console\n.*?^```/gms, (block) =>
   block.replaceAll(/\b(?:user|stock|orders?|cart|ship|visits|report|mail|issues|7f3a)\b/g, '{$&}'),
 );
@@ -67,7 +67,7 @@ async function followPage(page: string): Promise<void> {
     expect(outputs[index], command).toMatch(output as RegExp);
 }
 
-test("the manual's certificates work, and a client needs its own", async () => {
+test("the manual's certificates work, and a client without a certificate is refused", async () => {
   const commands = stepsUnder(OPERATIONS_PAGE, 'Serve other machines').map(({ command }) =>
     command.replace('10.0.0.9', '127.0.0.1'),
   );
@@ -81,7 +81,7 @@ test("the manual's certificates work, and a client needs its own", async () => {
   await expect(shell(request.replace(/--cert.*\.key/, ''))).rejects.toThrow('curl: (');
 });
 
-test("Python's standard library needs no helper", async () => {
+test('a Python client needs only the standard library', async () => {
   expect(
     JSON.parse(await shell(`python3 '${ROOT}/test/system/long/gateway-client.py' ${gateway.url}`)),
   ).toEqual({
@@ -98,7 +98,7 @@ test("Python's standard library needs no helper", async () => {
 
 describe("with the manual's token, on a cluster with TLS,", () => {
   let cluster: Awaited<ReturnType<typeof startShopCluster>>;
-  let guarded: Gateway;
+  let tokenGateway: Gateway;
 
   beforeAll(async () => {
     cluster = await startShopCluster(cwd);
@@ -106,14 +106,14 @@ describe("with the manual's token, on a cluster with TLS,", () => {
   });
   beforeAll(async () => {
     const serve = cluster.remainingSteps[0]?.command.replace('kvctl ', '');
-    guarded = await Gateway.of(startKvctl(`${serve} --port 0 --timeout 40s`, { cwd }));
-    return () => guarded.stop();
+    tokenGateway = await Gateway.of(startKvctl(`${serve} --port 0 --timeout 40s`, { cwd }));
+    return () => tokenGateway.stop();
   });
 
   test("the manual's requests print what it shows", async () => {
     const steps = cluster.remainingSteps.slice(1);
     expect(steps).not.toEqual([]);
-    const script = joinSteps(steps).replaceAll(':7100', `:${guarded.port}`);
+    const script = joinSteps(steps).replaceAll(':7100', `:${tokenGateway.port}`);
     const outputs = (await shell(`TOKEN='${cluster.token}'\n${script}`)).split('\0');
     for (const [index, { command, output }] of steps.entries())
       expect(outputs[index], command).toMatch(output as RegExp);
@@ -121,7 +121,7 @@ describe("with the manual's token, on a cluster with TLS,", () => {
 
   describe('the OpenAPI description', () => {
     beforeAll(async () => {
-      writeFileSync(join(cwd, 'openapi.json'), (await guarded.call('GET /openapi.json')).text);
+      writeFileSync(join(cwd, 'openapi.json'), (await tokenGateway.call('GET /openapi.json')).text);
       writeFileSync(join(cwd, 'package.json'), '{"type":"module"}');
       await shell(
         'npm install --no-audit --no-fund --ignore-scripts @redocly/cli@2.83.0 oazapfts@7.5.0 @oazapfts/runtime@1 @apidevtools/swagger-parser@12 typescript@5',
@@ -139,7 +139,7 @@ describe("with the manual's token, on a cluster with TLS,", () => {
     });
 
     test('generates a client that compiles and works', async () => {
-      writeFileSync(join(cwd, 'main.ts'), writeGeneratedCalls(guarded.url, cluster.token));
+      writeFileSync(join(cwd, 'main.ts'), buildClientProgram(tokenGateway.url, cluster.token));
       await shell(`exec >&2
         npx oazapfts openapi.json api.ts --optimistic
         npx tsc --strict --skipLibCheck --target es2022 --module es2022 --moduleResolution bundler main.ts`);
@@ -170,11 +170,11 @@ describe("with the manual's token, on a cluster with TLS,", () => {
   });
 });
 
-/** In the order of their bytes. */
+/** Keys that need escaping in a URL, in the order of their bytes. */
 const ODD_KEYS = ['%2F', '../a', '100%', 'a b+c', 'a//b?#', 'é€😀'].map((key) => `shop/gen/${key}`);
 
 /** A program that prints the results of its calls to the generated client. */
-function writeGeneratedCalls(url: string, token: string): string {
+function buildClientProgram(url: string, token: string): string {
   return `import * as api from './api.js';
     const keys = ${JSON.stringify(ODD_KEYS)};
     const [key] = keys;

@@ -1,4 +1,4 @@
-// The configurations of cli/gateway/operations.md, in the real nginx and HAProxy.
+// Runs the configurations of cli/gateway/operations.md ("the page") in the real nginx and HAProxy.
 
 import { spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -26,11 +26,12 @@ type Program = (typeof PROGRAMS)[number];
 const PAGE = readPage('cli/gateway/operations.md');
 const NAME = 'kv.example.com';
 const MIB = 1024 * 1024;
+/** After this time, a gateway closes an idle connection. */
 const IDLE_TIMEOUT_MS = 75_000;
 const cwd = tempFolder();
 let token: string;
 let node: NodeProcess;
-/** Found at once, so that tests that run at the same time never choose the same port. */
+/** Reserved in one step, so that concurrent tests never choose the same port. */
 let sparePorts: number[];
 const takePorts = (count: number) => sparePorts.splice(0, count);
 
@@ -197,7 +198,7 @@ async function startStubs() {
   };
 }
 
-const encodeAll = (bytes: Buffer) => bytes.toString('hex').replaceAll(/../g, '%$&');
+const percentEncode = (bytes: Buffer) => bytes.toString('hex').replaceAll(/../g, '%$&');
 
 describe.each(PROGRAMS)('%s', (program) => {
   describe('with both gateways up', () => {
@@ -227,7 +228,7 @@ describe.each(PROGRAMS)('%s', (program) => {
       ['%FF%C3%28%0A', '\xFF\xC3(\n'],
     ])('leaves the key %s unchanged', async (path, key) => {
       expect(await site.outcomeOf(`PUT /v1/keys/${prefix}${path}`, { body: path })).toBe(200);
-      const query = encodeAll(Buffer.from(prefix + key, 'latin1'));
+      const query = percentEncode(Buffer.from(prefix + key, 'latin1'));
       expect(JSON.parse((await site.call(`GET /v1/snapshot?key=${query}`)).text)).toMatchObject({
         entries: [{ value: path }],
       });
@@ -245,7 +246,7 @@ describe.each(PROGRAMS)('%s', (program) => {
     });
 
     test('passes the largest key, URL, value and transaction', async () => {
-      const key = encodeAll(
+      const key = percentEncode(
         Buffer.concat([Buffer.from(prefix), randomBytes(4_096).map((byte) => byte | 0x80)], 4_096),
       );
       const value = randomBytes(MIB);
@@ -279,7 +280,7 @@ describe.each(PROGRAMS)('%s', (program) => {
     });
   });
 
-  test('keeps a rebound page from a gateway without tokens', async () => {
+  test('keeps a DNS rebinding attack from reaching a gateway without tokens', async () => {
     const args = `gateway --port 0 --timeout 40s --identity prod/shop.pem --allow-host ${NAME}`;
     await using gateway = await Gateway.of(startKvctl(args, { cwd }));
     await using proxy = await startProxy(program, [gateway.port, gateway.port]);
@@ -361,7 +362,7 @@ describe.each(PROGRAMS)('%s', (program) => {
 });
 
 test.each(PROGRAMS)(
-  '%s passes the comments of a watch while the cluster is silent',
+  '%s passes on the keepalive comments of a watch while the node is frozen',
   async (program) => {
     await using site = await startSite(program);
     const response = await site.open('GET /v1/watch?prefix=shop/silent/');
@@ -377,7 +378,7 @@ test.each(PROGRAMS)(
   },
 );
 
-test("nginx's default would send a PUT twice", async () => {
+test("without the page's proxy_next_upstream setting, nginx sends a PUT twice", async () => {
   using stubs = await startStubs();
   await using proxy = await startProxy('nginx', stubs.ports, (text) =>
     text.replace('proxy_next_upstream off;', ''),
@@ -387,7 +388,7 @@ test("nginx's default would send a PUT twice", async () => {
 });
 
 /** Fails before the events of a quiet watch could fill a proxy's buffer. */
-const arrives = (what: string, holds: () => boolean) => eventually(what, holds, 30_000);
+const arrivesPromptly = (what: string, holds: () => boolean) => eventually(what, holds, 30_000);
 
 // These tests mostly wait, so they run at the same time.
 describe.concurrent.each(PROGRAMS)('%s, over time,', (program) => {
@@ -397,9 +398,9 @@ describe.concurrent.each(PROGRAMS)('%s, over time,', (program) => {
     using watch = collectEvents(await site.open(`GET /v1/watch?prefix=${prefix}`));
     const write = async (key: string) => {
       expect(await site.outcomeOf(`PUT /v1/keys/${key}`, { body: 'v' })).toBe(200);
-      await arrives(`the watch has ${key}`, () => watch.keys().includes(key));
+      await arrivesPromptly(`the watch has ${key}`, () => watch.keys().includes(key));
     };
-    await arrives('the watch has caught up', () => watch.events.length > 0);
+    await arrivesPromptly('the watch has caught up', () => watch.events.length > 0);
     await write(`${prefix}before`);
     expect(await site.outcomeOf('POST /v1/jobs/empty?namespace=shop/&wait=60s')).toBe(204);
     await write(`${prefix}after`);

@@ -17,7 +17,7 @@ describe('grpcurl', () => {
     return (await promisify(execFile)('sh', ['-c', command])).stdout;
   }
 
-  test('runs the lines of proto/README.md', async () => {
+  test('runs the commands of proto/README.md', async () => {
     // A node updates its health twice a second.
     await eventually('the node is healthy', async () =>
       (await run('grpcurl -plaintext 127.0.0.1:7101 grpc.health.v1.Health/Check')).includes(
@@ -33,7 +33,7 @@ describe('grpcurl', () => {
     expect(answers).toMatchObject([{}, { value: 'QWRh', version }, { status: 'SERVING' }]);
   });
 
-  test('learns by reflection what it reads in the file', async () => {
+  test('gets the same definitions by reflection as from the proto file', async () => {
     const text = readFileSync('proto/quorate.proto', 'utf8');
     for (const [, name] of text.matchAll(/^(?:service|enum|message) (\w+)/gm)) {
       const [served, read] = await Promise.all(

@@ -1,3 +1,5 @@
+// Installs the package with the commands of the guides, and with each package manager.
+
 import { execFileSync, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import {
@@ -59,7 +61,7 @@ function commandOf(page: string, pattern: RegExp): string {
   return line.replace(/ +#.*/, '');
 }
 
-const lineOf = (manager: string) => commandOf(GUIDE, new RegExp(`^${manager} .*\\.tgz$`));
+const installCommandOf = (manager: string) => commandOf(GUIDE, new RegExp(`^${manager} .*\\.tgz$`));
 
 function run(folder: string, command: string, ...args: string[]): string {
   return execFileSync(command, args, {
@@ -116,7 +118,7 @@ function makeRepository(folder: string): void {
   run(folder, 'git', ...author, 'commit', '--quiet', '--message', 'All files');
 }
 
-describe('installed into an empty folder', () => {
+describe('when the package is installed', () => {
   let folder: string;
   let packed: string;
 
@@ -125,40 +127,43 @@ describe('installed into an empty folder', () => {
     packed = run(ROOT, 'npm', 'pack', '--silent', '--pack-destination', folder).trim();
   });
 
-  test.each(['from a tarball', 'from a git URL'])('%s, it serves and is used', async (way) => {
-    const app = join(folder, way.replaceAll(' ', '-'));
-    const clone = `${app}-clone`;
-    mkdirSync(app);
-    makeRepository(clone);
-    const isGit = way === 'from a git URL';
-    if (!isGit) run(clone, 'sh', '-c', commandOf(GUIDE, /^npm pack/));
-    const install = isGit
-      ? commandOf(GUIDE, /^npm install .*git\+file/)
-      : lineOf('npm').replace('./', `${clone}/`);
-    const quickly = '--prefer-offline --no-audit --no-fund';
-    run(app, 'sh', '-c', `${install.replace('/path/to/the/clone', clone)} ${quickly}`);
-    expect(filesThatNameSourceMaps(join(app, 'node_modules/quorate/dist'))).toEqual([]);
-    expectTestedVersions(join(app, 'node_modules/quorate'));
+  test.each(['from a tarball', 'from a git URL'])(
+    '%s, a node starts and the SDK can use it',
+    async (way) => {
+      const app = join(folder, way.replaceAll(' ', '-'));
+      const clone = `${app}-clone`;
+      mkdirSync(app);
+      makeRepository(clone);
+      const isGit = way === 'from a git URL';
+      if (!isGit) run(clone, 'sh', '-c', commandOf(GUIDE, /^npm pack/));
+      const install = isGit
+        ? commandOf(GUIDE, /^npm install .*git\+file/)
+        : installCommandOf('npm').replace('./', `${clone}/`);
+      const quickly = '--prefer-offline --no-audit --no-fund';
+      run(app, 'sh', '-c', `${install.replace('/path/to/the/clone', clone)} ${quickly}`);
+      expect(filesThatNameSourceMaps(join(app, 'node_modules/quorate/dist'))).toEqual([]);
+      expectTestedVersions(join(app, 'node_modules/quorate'));
 
-    const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
-    const serve = ['kvctl', 'serve', '--node', 'n1', '--members', `n1=${endpoint}/z1`];
-    // npx starts the node as a child of its own: the group is what ends.
-    const node = spawn('npx', [...serve, '--data', join(app, 'data')], {
-      cwd: app,
-      detached: true,
-      stdio: ['ignore', 'inherit', 'inherit'],
-    });
-    const ended = once(node, 'exit');
-    try {
-      const put = ['kvctl', 'put', 'a', 'b', '--endpoints', endpoint];
-      await eventually('the node takes a put', () => succeeds(app, 'npx', ...put), 60_000);
-      writeFileSync(join(app, 'app.mjs'), PROGRAM);
-      expect(run(app, process.execPath, 'app.mjs', endpoint)).toBe('hello\n');
-    } finally {
-      process.kill(-(node.pid as number), 'SIGTERM');
-      await ended;
-    }
-  });
+      const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
+      const serve = ['kvctl', 'serve', '--node', 'n1', '--members', `n1=${endpoint}/z1`];
+      // npx starts the node as its own child, so the test must end the whole process group.
+      const node = spawn('npx', [...serve, '--data', join(app, 'data')], {
+        cwd: app,
+        detached: true,
+        stdio: ['ignore', 'inherit', 'inherit'],
+      });
+      const ended = once(node, 'exit');
+      try {
+        const put = ['kvctl', 'put', 'a', 'b', '--endpoints', endpoint];
+        await eventually('the node takes a put', () => succeeds(app, 'npx', ...put), 60_000);
+        writeFileSync(join(app, 'app.mjs'), PROGRAM);
+        expect(run(app, process.execPath, 'app.mjs', endpoint)).toBe('hello\n');
+      } finally {
+        process.kill(-(node.pid as number), 'SIGTERM');
+        await ended;
+      }
+    },
+  );
 
   test('globally, as the installation guide says, it has kvctl, LevelDB and the systemd unit', () => {
     const page = readFileSync(join(ROOT, 'cluster/docs/installing.md'), 'utf8');
@@ -187,28 +192,34 @@ describe('installed into an empty folder', () => {
   // Yarn 1 and --legacy-peer-deps install no peers. Only `cert` loads a library that has some.
   // Yarn 1 caches a tarball by its name, so with a shared cache it would install an earlier build.
   test.each([
-    ['npm', `${lineOf('npm')} --strict-peer-deps --prefer-offline --no-audit --no-fund`],
-    ['npm-legacy', `${lineOf('npm')} --legacy-peer-deps --prefer-offline --no-audit --no-fund`],
+    ['npm', `${installCommandOf('npm')} --strict-peer-deps --prefer-offline --no-audit --no-fund`],
+    [
+      'npm-legacy',
+      `${installCommandOf('npm')} --legacy-peer-deps --prefer-offline --no-audit --no-fund`,
+    ],
     [
       'yarn@1.22.22',
-      `${lineOf('yarn')} --cache-folder ../yarn-cache --registry "$(npm config get registry)"`,
+      `${installCommandOf('yarn')} --cache-folder ../yarn-cache --registry "$(npm config get registry)"`,
     ],
-    ['pnpm@12.31.0', `${lineOf('pnpm')} --strict-peer-dependencies --prefer-offline`],
-  ])('by %s, as the guide says, all of it works beside keyv 4', (manager, line) => {
-    const [app, tools] = [join(folder, manager), join(folder, 'tools')];
-    mkdirSync(app);
-    writeFileSync(join(app, 'package.json'), JSON.stringify({ dependencies: OTHER_VERSIONS }));
-    cpSync(join(folder, packed), join(app, packed));
-    if (!manager.startsWith('npm'))
-      run(folder, 'npm', 'install', '--prefix', tools, '--no-audit', '--no-fund', manager);
-    const path = [join(tools, 'node_modules/.bin'), process.env['PATH']].join(delimiter);
-    run(app, 'env', `PATH=${path}`, 'sh', '-c', line);
-    expectTestedVersions(join(app, 'node_modules/quorate'));
-    run(app, 'node_modules/.bin/kvctl', 'cert', 'init', 'test', '--members', 'n1=127.0.0.1:7101');
-    expect(existsSync(join(app, 'test/n1.pem'))).toBe(true);
-    const start = "require('quorate/node'); console.log(typeof require('quorate').connect)";
-    expect(run(app, process.execPath, '--eval', start)).toBe('function\n');
-    writeFileSync(join(app, 'adapters.mjs'), ADAPTERS);
-    expect(run(app, process.execPath, 'adapters.mjs')).toBe('k,1\n2 true\n');
-  });
+    ['pnpm@12.31.0', `${installCommandOf('pnpm')} --strict-peer-dependencies --prefer-offline`],
+  ])(
+    'by %s, as the guide says, kvctl, the SDK and the adapters work beside keyv 4',
+    (manager, line) => {
+      const [app, tools] = [join(folder, manager), join(folder, 'tools')];
+      mkdirSync(app);
+      writeFileSync(join(app, 'package.json'), JSON.stringify({ dependencies: OTHER_VERSIONS }));
+      cpSync(join(folder, packed), join(app, packed));
+      if (!manager.startsWith('npm'))
+        run(folder, 'npm', 'install', '--prefix', tools, '--no-audit', '--no-fund', manager);
+      const path = [join(tools, 'node_modules/.bin'), process.env['PATH']].join(delimiter);
+      run(app, 'env', `PATH=${path}`, 'sh', '-c', line);
+      expectTestedVersions(join(app, 'node_modules/quorate'));
+      run(app, 'node_modules/.bin/kvctl', 'cert', 'init', 'test', '--members', 'n1=127.0.0.1:7101');
+      expect(existsSync(join(app, 'test/n1.pem'))).toBe(true);
+      const start = "require('quorate/node'); console.log(typeof require('quorate').connect)";
+      expect(run(app, process.execPath, '--eval', start)).toBe('function\n');
+      writeFileSync(join(app, 'adapters.mjs'), ADAPTERS);
+      expect(run(app, process.execPath, 'adapters.mjs')).toBe('k,1\n2 true\n');
+    },
+  );
 });

@@ -4,7 +4,7 @@ import { built } from '../../support/paths.js';
 
 const CHAOS = built('test/system/chaos/main.js');
 
-test('the chaos test fails on disks that ignore syncs', () => {
+test('with the planted defect that disks ignore syncs, the chaos test finds lost writes', () => {
   const flags = [
     '--ignore-syncs',
     '--operations',

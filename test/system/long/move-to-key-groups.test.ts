@@ -14,7 +14,7 @@ import { stepsUnder } from '../kubernetes/page.js';
 import { contentsOf } from '../../features/backup/quiet-cluster.js';
 
 const GUIDE = readFileSync(join(ROOT, 'cluster/docs/backup.md'), 'utf8');
-const GROUPED = ['--key-groups'];
+const KEY_GROUPS_FLAGS = ['--key-groups'];
 const KEYS = ['user/42/cart', 'user/42/name', 'user/7/cart', 'a/{1}/x', 'a/{1}/y', '{}', '{', '}{'];
 
 async function readEvents(kv: Kv<string>, name: string): Promise<unknown[]> {
@@ -40,7 +40,7 @@ function defineSaga(kv: Kv<string>, pay: (context: { signal: AbortSignal }) => u
   return kv.saga<null>(
     '{buy}',
     [
-      { name: 'reserve', run: ({ tx }) => tx.update('reserved', (marks = '') => `${marks}x`) },
+      { name: 'reserve', run: ({ tx }) => tx.update('reserved', (text = '') => `${text}x`) },
       { name: 'pay', run: pay },
     ],
     { leaseMs: 2_000, onError: () => {} },
@@ -68,8 +68,13 @@ async function runApplication(endpoints: readonly string[]): Promise<void> {
 }
 
 test.for([
-  { name: 'from 0.9.0 to key groups', release: RELEASED['0.9.0'], from: [], to: GROUPED },
-  { name: 'from key groups to a cluster without', release: undefined, from: GROUPED, to: [] },
+  { name: 'from 0.9.0 to key groups', release: RELEASED['0.9.0'], from: [], to: KEY_GROUPS_FLAGS },
+  {
+    name: 'from key groups to a cluster without',
+    release: undefined,
+    from: KEY_GROUPS_FLAGS,
+    to: [],
+  },
 ])(
   'a backup moves keys, queues, streams and sagas $name',
   { timeout: 600_000 },
@@ -89,6 +94,7 @@ test.for([
     const follow = async (heading: string): Promise<void> => {
       for (const { command } of stepsUnder(GUIDE, heading)) await run(command);
     };
+    // The guide's steps run twice: first for a full backup, and then for the changes since.
     await using old = await connect({ endpoints: source.endpoints, timeoutMs: 20_000 });
     await using kv = await connect({ endpoints: target.endpoints, timeoutMs: 20_000 });
 
@@ -104,6 +110,7 @@ test.for([
     expect(await contentsOf(kv)).toEqual(saved);
     expect(await kv.getMany(KEYS)).toEqual(KEYS);
 
+    // The other ways to restore must also work across the two kinds of cluster.
     const [full, increment] = JSON.parse(await run('kvctl restore moving --list -o json'));
     expect(increment.kind).toBe('changes');
     await run(`kvctl restore moving --at ${full.at} --key 'a/{1}/x' --replace`);

@@ -1,3 +1,6 @@
+// Release 0.5.0 and earlier ones allow at most five replicas. `setReplication` returns kvctl's exit
+// code, a colon, and its output.
+
 import { expect, test } from 'vitest';
 import type * as Sdk from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
@@ -6,7 +9,7 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlTranscript } from '../../support/kvctl.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 
-async function install(node: NodeProcess, program: string): Promise<void> {
+async function restartWith(node: NodeProcess, program: string): Promise<void> {
   await node.stop();
   node.program = program;
   node.launch();
@@ -23,23 +26,23 @@ function untilFinalized({ nodes }: ProcessCluster): Promise<void> {
 }
 
 test('a node can go back to 0.5.0 until the cluster has had more than five replicas', async () => {
-  const earlier = kvctlOf(builtCheckout('c7abb74c'));
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.5.0'].commit));
   await using cluster = await ProcessCluster.start(3, [], earlier);
   const [n1, n3] = [cluster.node('n1'), cluster.node('n3')];
   await untilFinalized(cluster);
   for (const node of cluster.nodes) {
-    await install(node, KVCTL);
+    await restartWith(node, KVCTL);
     await cluster.ready();
   }
-  await install(n3, earlier);
+  await restartWith(n3, earlier);
   await cluster.ready();
   expect(await setReplication(n1, 6)).toContain('an earlier release still runs on n3');
   expect(await setReplication(n1, 5)).toMatch(/^0: /);
 
-  await install(n3, KVCTL);
+  await restartWith(n3, KVCTL);
   await cluster.ready();
   expect(await setReplication(n1, 6)).toMatch(/^0: /);
-  await install(n3, earlier);
+  await restartWith(n3, earlier);
   expect(await n3.ended()).not.toBe(0);
   expect(n3.log).toContain('this release does not know (nine-replicas)');
 });
@@ -55,16 +58,21 @@ test('the SDK of every release works with six and with nine replicas', async () 
       clients.push(await connect({ endpoints: cluster.endpoints.join(), zone: 'z1' }));
     }
     for (const [at, kv] of clients.entries())
-      await exercise(kv, `six/${at}/`, ['QUORUM', 'ALL', 'LINEARIZABLE']);
+      await expectRequestsToWork(kv, `six/${at}/`, ['QUORUM', 'ALL', 'LINEARIZABLE']);
     expect(await setReplication(cluster.node('n1'), 9)).toMatch(/^0: /);
     for (const [at, kv] of clients.entries())
-      await exercise(kv, `nine/${at}/`, ['LOCAL_QUORUM', 'QUORUM', 'ALL', 'LINEARIZABLE']);
+      await expectRequestsToWork(kv, `nine/${at}/`, [
+        'LOCAL_QUORUM',
+        'QUORUM',
+        'ALL',
+        'LINEARIZABLE',
+      ]);
   } finally {
     await Promise.all(clients.map((kv) => kv.close()));
   }
 });
 
-async function exercise(
+async function expectRequestsToWork(
   kv: Sdk.Kv<string>,
   prefix: string,
   levels: readonly Sdk.Consistency[],

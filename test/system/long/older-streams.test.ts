@@ -2,13 +2,14 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import * as current from '../../../src/index.js';
 import { builtCheckout } from '../../released/checkout.js';
+import { RELEASED } from '../../released/releases.js';
 import { PATIENT } from '../../support/patient.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 
-test('SDKs of 0.7.0 and of today append to a stream that is being trimmed, and share no position', async () => {
+test('the SDK of 0.7.0 and the current one never append at the same position while a stream is trimmed', async () => {
   const older = (await import(
-    join(builtCheckout('0d9befa6'), 'dist/src/index.js')
+    join(builtCheckout(RELEASED['0.7.0'].commit), 'dist/src/index.js')
   )) as typeof current;
   await using cluster = await ProcessCluster.start(3);
   const options = { endpoints: cluster.endpoints, ...PATIENT };
@@ -23,6 +24,7 @@ test('SDKs of 0.7.0 and of today append to a stream that is being trimmed, and s
         .then(
           ({ length }) => lengths.push(length),
           (error: unknown) =>
+            // Only the old SDK may fail, and only without effect.
             expect([kv === oldKv, error]).toMatchObject([true, { outcome: 'none' }]),
         );
   };
@@ -35,15 +37,15 @@ test('SDKs of 0.7.0 and of today append to a stream that is being trimmed, and s
   expect(lengths.toSorted((a, b) => a - b)).toEqual(upTo(length).map((n) => n + 1));
 });
 
-test('consumers and producers of 0.8.0 and of today take turns, and each event is applied once', async () => {
+test('consumers and producers of 0.8.0 and of this release take turns, and each event is applied once', async () => {
   const older = (await import(
-    join(builtCheckout('31c56dcc'), 'dist/src/index.js')
+    join(builtCheckout(RELEASED['0.8.0'].commit), 'dist/src/index.js')
   )) as typeof current;
   await using cluster = await ProcessCluster.start(3);
   const options = { endpoints: cluster.endpoints, ...PATIENT };
   await using oldKv = await older.connect(options);
   await using newKv = await current.connect(options);
-  // Each stream has another order of old and new producers.
+  // The bits of a stream's number select the old or the new producer in each of the four rounds.
   const streams = upTo(16);
   for (const [round, kv] of [oldKv, newKv, oldKv, newKv].entries()) {
     for (const n of streams) {

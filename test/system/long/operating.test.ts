@@ -1,3 +1,6 @@
+// Runs real nodes under conditions that operators meet: full disks, damaged folders, few file
+// handles and signals. In the launch scripts, `"$@"` is the node's command line.
+
 import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs';
@@ -17,7 +20,7 @@ let folder: string;
 let node: NodeProcess;
 let client: UnaryClient;
 
-/** A cluster of one node, which is not started yet. */
+/** Sets `node` and `client` for a cluster of one node, without starting the node. */
 async function prepare(data: string, ...extra: readonly string[]): Promise<void> {
   const [port = 0] = await freePorts(1);
   const endpoint = `127.0.0.1:${port}`;
@@ -111,7 +114,7 @@ describe('a node with a damaged data folder', () => {
 
 test.each([
   [32, 'does not start, and names the limit'],
-  [128, 'says in its log when there are no more'],
+  [128, 'logs when it has used them all'],
 ])('a node with %i file handles %s', async (limit, what) => {
   await prepare(join(folder, 'n1'));
   node.launch(`ulimit -n ${limit}; exec "$@"`);
@@ -130,9 +133,9 @@ test.each([
   const sockets = Array.from({ length: limit }, () =>
     connect(port, '127.0.0.1').on('error', () => {}),
   );
-  await eventually('it says so', () => named.test(node.log));
+  await eventually('the node logs the limit', () => named.test(node.log));
   for (const socket of sockets) socket.destroy();
-  await eventually('it says that they are back', () => /can be opened again/.test(node.log));
+  await eventually('the node has file handles again', () => /can be opened again/.test(node.log));
   await client.put(bytes('k'), bytes('v'));
 });
 

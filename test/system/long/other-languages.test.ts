@@ -13,19 +13,19 @@ import { tempFolder } from '../../support/temp-folder.js';
 // Runs the programs of proto/examples with Debian's packages, which .ci/run names.
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
-const top = tempFolder();
-const folder = join(top, 'src/example');
+const rootFolder = tempFolder();
+const folder = join(rootFolder, 'src/example');
 const env = {
   ...process.env,
-  PATH: `${join(top, 'bin')}:${process.env['PATH']}`,
+  PATH: `${join(rootFolder, 'bin')}:${process.env['PATH']}`,
   GO111MODULE: 'off',
-  GOPATH: [top, process.env['GOPATH'], '/usr/share/gocode'].filter(Boolean).join(':'),
+  GOPATH: [rootFolder, process.env['GOPATH'], '/usr/share/gocode'].filter(Boolean).join(':'),
   CGO_ENABLED: '0',
   no_proxy: '127.0.0.1',
 };
 const run = (file: string, ...args: string[]) =>
   promisify(execFile)(file, args, { cwd: folder, env });
-const inFolder = (line: string) => kvctlOk(line, { cwd: folder, env });
+const kvctlInFolder = (line: string) => kvctlOk(line, { cwd: folder, env });
 
 beforeAll(async () => {
   mkdirSync(folder, { recursive: true });
@@ -35,7 +35,7 @@ beforeAll(async () => {
   }
   // Debian's package of this program conflicts with others, so it is built from the library.
   const plugin = 'google.golang.org/protobuf/cmd/protoc-gen-go';
-  await run('go', 'build', '-o', join(top, 'bin/protoc-gen-go'), plugin);
+  await run('go', 'build', '-o', join(rootFolder, 'bin/protoc-gen-go'), plugin);
   for (const [line] of readFileSync('proto/README.md', 'utf8').matchAll(/^protoc .*/gm)) {
     await run('sh', '-c', line);
   }
@@ -44,14 +44,14 @@ beforeAll(async () => {
 
 /** Three nodes that end with the test. Resolves when all of them take writes. */
 async function startNodes(security: 'TLS' | 'no TLS') {
-  const data = tempFolder(top);
+  const data = tempFolder(rootFolder);
   const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   const members = endpoints.map((endpoint, at) => `n${at + 1}=${endpoint}`).join(',');
   const identityOf = (name: string) => (security === 'TLS' ? `${data}/ca/${name}.pem` : '');
   const flagOf = (name: string) => (security === 'TLS' ? ` --identity ${identityOf(name)}` : '');
   if (security === 'TLS') {
-    await inFolder(`cert init quorate --in ${data}/ca --members ${members}`);
-    await inFolder(`cert add shop --role writer --in ${data}/ca`);
+    await kvctlInFolder(`cert init quorate --in ${data}/ca --members ${members}`);
+    await kvctlInFolder(`cert add shop --role writer --in ${data}/ca`);
   }
   const nodes = endpoints.map((endpoint, at) => {
     const id = `n${at + 1}`;
@@ -64,7 +64,7 @@ async function startNodes(security: 'TLS' | 'no TLS') {
   const launch = async () => {
     for (const node of nodes) node.launch();
     await eventually('all nodes take writes', () =>
-      inFolder(put).then(
+      kvctlInFolder(put).then(
         () => true,
         () => false,
       ),
@@ -76,7 +76,7 @@ async function startNodes(security: 'TLS' | 'no TLS') {
 
 /** Splits an identity file into a folder as cert-manager writes it, without final line breaks. */
 function identityFolder(file: string): string {
-  const path = tempFolder(top);
+  const path = tempFolder(rootFolder);
   const blocks = readFileSync(file, 'utf8').match(/-----BEGIN[^]*?-----END.*/g) ?? [];
   for (const [at, name] of ['tls.key', 'tls.crt', 'ca.crt'].entries())
     writeFileSync(join(path, name), blocks[at] as string);
@@ -90,7 +90,7 @@ describe.each([
   /** More than a page of the scan. */
   const words = Array.from({ length: 120 }, (_, at) => `w${1_000 + at}`);
 
-  /** Lets the example count the words twice. `fault` meets the first time under way. */
+  /** Sends the words to the example twice, and calls `fault` while it counts the first batch. */
   async function countTwice(
     cluster: Awaited<ReturnType<typeof startNodes>>,
     fault: (printed: () => string) => unknown,
@@ -133,7 +133,7 @@ describe.each([
     expect(await countTwice({ ...cluster, identity }, () => {})).toEqual(eachTwice);
   });
 
-  test('begins its watch anew when all nodes have forgotten the token', async () => {
+  test('restarts its watch when a restart of all nodes has invalidated the token', async () => {
     const cluster = await startNodes('no TLS');
     const result = await countTwice(cluster, async (printed) => {
       await eventually('no write is under way', () => printed().includes(`watch: ${words.at(-1)}`));

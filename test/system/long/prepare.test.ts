@@ -14,7 +14,7 @@ import { dirname, join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// Runs the real script in a small made-up repository, where npm, the compiler and the generators
+// Runs cluster/build/prepare.cjs in a small made-up repository, where npm, tsc and the generators
 // are stand-ins. Each test begins with a repository that has been built once.
 
 const NPM = `#!${process.execPath}
@@ -61,11 +61,11 @@ fs.mkdirSync('dist/bundle', { recursive: true });
 fs.writeFileSync('dist/bundle/kvctl.js', 'bundled');
 `;
 
-let house = '';
+let repository = '';
 let firstRuns: string[];
 
 beforeEach(async () => {
-  house = tempFolder();
+  repository = tempFolder();
   write('package.json', '{}');
   write('tsconfig.json', '{}');
   write('proto/quorate.proto', 'syntax');
@@ -73,7 +73,7 @@ beforeEach(async () => {
   write('cli/kvctl.ts', 'k');
   write('test/a.ts', 't');
   write('bin/npm', NPM);
-  chmodSync(join(house, 'bin/npm'), 0o755);
+  chmodSync(join(repository, 'bin/npm'), 0o755);
   write(
     'tools.json',
     JSON.stringify([
@@ -84,45 +84,45 @@ beforeEach(async () => {
   );
   write('package-lock.json', '{}');
   write('cluster/build/bundle.ts', BUNDLE);
-  copyFileSync('cluster/build/prepare.cjs', join(house, 'cluster', 'build', 'prepare.cjs'));
+  copyFileSync('cluster/build/prepare.cjs', join(repository, 'cluster', 'build', 'prepare.cjs'));
   const { code, stdout } = await prepare();
   if (code !== 0 || stdout !== '') throw new Error(`exit code ${code}, stdout: ${stdout}`);
-  firstRuns = runs();
+  firstRuns = takeToolRuns();
 });
 
 describe('preparing a clone', () => {
   test('a fresh clone is installed and built', () => {
     expect(firstRuns).toEqual(['npm ci', 'pbjs', 'pbts', 'bundle']);
-    expect(statSync(join(house, 'dist/cli/kvctl.js')).mode & 0o111).toBe(0o111);
+    expect(statSync(join(repository, 'dist/cli/kvctl.js')).mode & 0o111).toBe(0o111);
     expect(read('dist/src/wire/generated/quorate.d.ts')).toBe('rest');
     expect(read('dist/src/core/generated/xxhash.js')).toContain('theirs');
   });
 
   test('a prepared clone is not changed', async () => {
     expect(await prepare()).toEqual({ code: 0, stdout: '', stderr: '' });
-    expect(runs()).toEqual([]);
+    expect(takeToolRuns()).toEqual([]);
   });
 
   test('compiled files are deleted with their sources', async () => {
     write('test/b.ts', 'b');
     await prepare();
-    expect(existsSync(join(house, 'dist/test/b.js'))).toBe(true);
-    rmSync(join(house, 'test/b.ts'));
+    expect(existsSync(join(repository, 'dist/test/b.js'))).toBe(true);
+    rmSync(join(repository, 'test/b.ts'));
     await prepare();
-    expect(existsSync(join(house, 'dist/test/b.js'))).toBe(false);
-    expect(existsSync(join(house, 'dist/test/a.js'))).toBe(true);
+    expect(existsSync(join(repository, 'dist/test/b.js'))).toBe(false);
+    expect(existsSync(join(repository, 'dist/test/a.js'))).toBe(true);
   });
 
   test('a compiled test file is deleted, so that vitest finds only its source', async () => {
     write('test/a.test.ts', 't');
     write('dist/test/a.test.js', 't');
     await prepare();
-    expect(existsSync(join(house, 'dist/test/a.test.js'))).toBe(false);
+    expect(existsSync(join(repository, 'dist/test/a.test.js'))).toBe(false);
   });
 
   test.each<[string, () => void, string[]]>([
-    ['a source changed', () => appendFileSync(join(house, 'src/a.ts'), '!'), ['bundle']],
-    ['the bundle was deleted', () => rmSync(join(house, 'dist/bundle/kvctl.js')), ['bundle']],
+    ['a source changed', () => appendFileSync(join(repository, 'src/a.ts'), '!'), ['bundle']],
+    ['the bundle was deleted', () => rmSync(join(repository, 'dist/bundle/kvctl.js')), ['bundle']],
     [
       'the lockfile changed',
       () => write('package-lock.json', '{ }'),
@@ -130,18 +130,18 @@ describe('preparing a clone', () => {
     ],
     [
       'an install was interrupted',
-      () => rmSync(join(house, 'node_modules/.package-lock.json')),
+      () => rmSync(join(repository, 'node_modules/.package-lock.json')),
       ['npm ci', 'pbjs', 'pbts', 'bundle'],
     ],
     [
-      'the wire changed',
-      () => appendFileSync(join(house, 'proto/quorate.proto'), '!'),
+      'the proto file changed',
+      () => appendFileSync(join(repository, 'proto/quorate.proto'), '!'),
       ['pbjs', 'pbts', 'bundle'],
     ],
   ])('only what is needed runs when %s', async (_, change, expected) => {
     change();
     await prepare();
-    expect(runs()).toEqual(expected);
+    expect(takeToolRuns()).toEqual(expected);
   });
 
   test('a failed build is reported, and repeated by the next run', async () => {
@@ -151,7 +151,7 @@ describe('preparing a clone', () => {
       stderr: expect.stringContaining('tsc reports errors'),
     });
     expect(await prepare()).toMatchObject({ code: 1 });
-    expect(runs()).toEqual([]);
+    expect(takeToolRuns()).toEqual([]);
   });
 });
 
@@ -180,17 +180,22 @@ interface Run {
 }
 
 function node(args: readonly string[]): Promise<Run> {
-  const env = { ...process.env, PATH: join(house, 'bin') };
+  const env = { ...process.env, PATH: join(repository, 'bin') };
   return new Promise((resolve) => {
-    const child = execFile(process.execPath, args, { cwd: house, env }, (_, stdout, stderr) => {
-      resolve({ code: child.exitCode, stdout, stderr });
-    });
+    const child = execFile(
+      process.execPath,
+      args,
+      { cwd: repository, env },
+      (_, stdout, stderr) => {
+        resolve({ code: child.exitCode, stdout, stderr });
+      },
+    );
   });
 }
 
 /** The tools that ran since the last call. */
-function runs(): string[] {
-  const file = join(house, 'runs.log');
+function takeToolRuns(): string[] {
+  const file = join(repository, 'runs.log');
   if (!existsSync(file)) return [];
   const lines = readFileSync(file, 'utf8').trim().split('\n');
   rmSync(file);
@@ -198,10 +203,10 @@ function runs(): string[] {
 }
 
 function write(file: string, text: string): void {
-  mkdirSync(dirname(join(house, file)), { recursive: true });
-  writeFileSync(join(house, file), text);
+  mkdirSync(dirname(join(repository, file)), { recursive: true });
+  writeFileSync(join(repository, file), text);
 }
 
 function read(file: string): string {
-  return readFileSync(join(house, file), 'utf8');
+  return readFileSync(join(repository, file), 'utf8');
 }

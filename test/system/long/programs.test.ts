@@ -1,3 +1,7 @@
+// Tests the comparison of releases in test/released/programs, which runs the same seeded
+// application on two builds. It must find the known regressions of 0.10.0, and none where there is
+// none.
+
 import { expect, test } from 'vitest';
 import { builtCheckout } from '../../released/checkout.js';
 import { compareBuilds } from '../../released/programs/compare.js';
@@ -6,12 +10,12 @@ import { runProgram } from '../../released/programs/run.js';
 
 const RELEASE_0_9 = '484c8b4b';
 const RELEASE_0_10 = '9989e1f0';
-/** As many as the `upgrades` suite runs. */
-const SEEDS = 50;
+/** As many seeds as the `upgrades` suite runs. */
+const SEED_COUNT = 50;
 
 const runnerOf = (ref: string) => runProgram.bind(undefined, builtCheckout(ref));
 
-/** Such as `trickle scan` and `held lock`, in the order of a run's results. */
+/** Names the program's parts, such as `trickle scan` or `held lock`, in the order of its results. */
 function titlesOf({ callers, holders }: SeededProgram): string[] {
   return [
     ...callers.map(({ pace, kind }) => `${pace} ${kind}`),
@@ -25,7 +29,7 @@ async function findRegression(
   victims: readonly RegExp[],
 ): Promise<number | undefined> {
   const [runOld, runNew] = [runnerOf(RELEASE_0_9), runnerOf(RELEASE_0_10)];
-  for (let seed = 1; seed <= SEEDS; seed++) {
+  for (let seed = 1; seed <= SEED_COUNT; seed++) {
     const program = drawProgram(seed);
     const titles = titlesOf(program);
     // The other programs could not match, so running them would only take time.
@@ -37,24 +41,24 @@ async function findRegression(
   return undefined;
 }
 
-test('the programs find that 0.10.0 starves a get and a lock beside a burst of callback transactions', async () => {
+test('the comparison finds that 0.10.0 starves a get and a lock beside a burst of callback transactions', async () => {
   expect(
     await findRegression(/^burst callback transaction/, [/^quiet get at/, /^held lock$/]),
   ).toBeDefined();
 });
 
-test('the programs find that 0.10.0 refuses a trickle of stream deletions', async () => {
+test('the comparison finds that 0.10.0 refuses a trickle of stream deletions', async () => {
   const deletions = /^trickle stream delete$/;
   expect(await findRegression(deletions, [deletions])).toBeDefined();
 });
 
-test('a release that is compared with itself has no regression, although callers at the edge differ', async () => {
+test('a release that is compared with itself has no regression, although callers that barely succeeded may fail in the other run', async () => {
   const run = runnerOf(RELEASE_0_10);
-  let edges = 0;
-  for (let seed = 1; seed <= SEEDS && edges < 2; seed++) {
+  let marginalDifferences = 0;
+  for (let seed = 1; seed <= SEED_COUNT && marginalDifferences < 2; seed++) {
     const { regressions, atTheEdge } = await compareBuilds(drawProgram(seed), run, run);
     expect(regressions, `seed ${seed}`).toEqual([]);
-    edges += atTheEdge.length;
+    marginalDifferences += atTheEdge.length;
   }
-  expect(edges).toBeGreaterThan(0);
+  expect(marginalDifferences).toBeGreaterThan(0);
 });

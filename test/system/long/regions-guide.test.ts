@@ -32,7 +32,7 @@ async function runBlock(text: string): Promise<void> {
     expect(await onCluster(line), line).toMatch(/^0: /);
 }
 
-test('a region is cut off, converges, is retired, added again, and lost', async () => {
+test('the data survives when a region is cut off, healed, retired, added again, and lost', async () => {
   await succeed('up', '--regions', '2', '--base-port', String(layout.basePort));
   await succeed('partition', 'west');
   expect(await onCluster(`put greeting hello ${EAST}`)).toMatch(/^0: /);
@@ -108,7 +108,7 @@ test('a region fails back while the other one keeps writing, and its reads are c
   expect(await east.count('order/', { consistency: 'LOCAL_QUORUM' })).toBe(keys.length);
 }, 300_000);
 
-test('of three regions, a lost one is removed', async () => {
+test('one of three regions can be lost and removed without losing data', async () => {
   await succeed('up', '--regions', '3', '--base-port', String(layout.basePort));
   await succeed('kill', 'north');
   expect(await onCluster('put greeting hello --consistency LINEARIZABLE')).toMatch(/^0: /);

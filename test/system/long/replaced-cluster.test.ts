@@ -1,3 +1,5 @@
+// What running clients do when a new, empty cluster appears at the addresses of their cluster.
+
 import type { ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
@@ -34,11 +36,11 @@ async function stop(child: ChildProcess, signal: NodeJS.Signals): Promise<void> 
   if (child.kill(signal)) await once(child, 'exit');
 }
 
-const replacements = () =>
+const replacementWarnings = () =>
   warn.mock.calls.filter(([, about]) => JSON.stringify(about ?? '').includes('CLUSTER_REPLACED'));
 
-/** A busy and an idle client live through `replace` twice. */
-async function liveThrough(
+/** Calls `replace` twice, and checks that a busy and an idle client move to each new cluster. */
+async function expectClientsToSurvive(
   options: Pick<ConnectOptions, 'endpoints' | 'identity'>,
   replace: () => Promise<void>,
 ): Promise<void> {
@@ -66,13 +68,15 @@ async function liveThrough(
     const follower = events.watch()[Symbol.asyncIterator]();
     await follower.next();
     const following = follower.next().catch(String);
-    await eventually('both know it', () => [busy, idle].every((kv) => kv.cluster().identity));
+    await eventually('both clients know the cluster identity', () =>
+      [busy, idle].every((kv) => kv.cluster().identity),
+    );
 
     await replace();
     await using fresh = await connect({ ...options, ...PATIENT });
     await fresh.put(`c/${round}`, 'v');
     await fresh.queue('q').add(round);
-    await eventually('both are warned', () => replacements().length === 2 * round);
+    await eventually('both are warned', () => replacementWarnings().length === 2 * round);
     expect(lock.signal.reason).toMatchObject({ code: 'WRONG_CLUSTER' });
     expect(await idle.get(`c/${round}`)).toBe('v');
     await eventually('the copy follows', () => cached.has(`c/${round}`) && cached.size === 1);
@@ -83,10 +87,10 @@ async function liveThrough(
   stopping.abort();
   await writing;
   await worker.stop();
-  expect(replacements()).toHaveLength(4);
+  expect(replacementWarnings()).toHaveLength(4);
 }
 
-async function threeNodes(tls: boolean) {
+async function prepareThreeNodes(tls: boolean) {
   const endpoints = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   const members = endpoints.map((at, i) => `n${i + 1}=${at}`).join(',');
   const certs = join(folder, 'certs');
@@ -106,27 +110,30 @@ async function threeNodes(tls: boolean) {
 
 const IDS = ['n1', 'n2', 'n3'];
 
-test('clients go on when kvctl dev is restarted', async () => {
+test('clients keep working when kvctl dev is restarted', async () => {
   const [port] = await freePorts(1);
   let dev = start('dev', '--port', `${port}`);
-  await liveThrough({ endpoints: `127.0.0.1:${port}` }, async () => {
+  await expectClientsToSurvive({ endpoints: `127.0.0.1:${port}` }, async () => {
     await stop(dev, 'SIGTERM');
     dev = start('dev', '--port', `${port}`);
   });
   await stop(dev, 'SIGTERM');
 });
 
-test.each([false, true])('clients go on when all nodes are replaced (TLS: %s)', async (tls) => {
-  const { options, startEmpty } = await threeNodes(tls);
-  let nodes = IDS.map((id) => startEmpty(id));
-  await liveThrough(options, async () => {
-    await Promise.all(nodes.map((node) => stop(node, 'SIGKILL')));
-    nodes = IDS.map((id) => startEmpty(id));
-  });
-});
+test.each([false, true])(
+  'clients keep working when all nodes are replaced (TLS: %s)',
+  async (tls) => {
+    const { options, startEmpty } = await prepareThreeNodes(tls);
+    let nodes = IDS.map((id) => startEmpty(id));
+    await expectClientsToSurvive(options, async () => {
+      await Promise.all(nodes.map((node) => stop(node, 'SIGKILL')));
+      nodes = IDS.map((id) => startEmpty(id));
+    });
+  },
+);
 
 test('a client stays with its last node while the others become another cluster', async () => {
-  const { options, startEmpty } = await threeNodes(false);
+  const { options, startEmpty } = await prepareThreeNodes(false);
   const nodes = IDS.map((id) => startEmpty(id));
   await using kv = await connect({ ...options, ...PATIENT });
   await kv.put('k', 'old', { consistency: 'ALL' });
@@ -138,11 +145,11 @@ test('a client stays with its last node while the others become another cluster'
   }
   expect(await kv.get('k')).toBeUndefined();
   expect(kv.cluster().name).toBe('other');
-  expect(replacements()).toHaveLength(1);
+  expect(replacementWarnings()).toHaveLength(1);
 });
 
 test('nothing changes for a client when the nodes are emptied and rebuilt one by one', async () => {
-  const { options, startEmpty } = await threeNodes(false);
+  const { options, startEmpty } = await prepareThreeNodes(false);
   const nodes = IDS.map((id) => startEmpty(id));
   await using kv = await connect({ ...options, ...PATIENT });
   await kv.put('k', 'old', { consistency: 'ALL' });
@@ -152,5 +159,5 @@ test('nothing changes for a client when the nodes are emptied and rebuilt one by
     expect(await kv.get('k', { consistency: 'ALL' })).toBe('old');
   }
   await eventually('all are used', () => kv.cluster().members.every(({ connected }) => connected));
-  expect(replacements()).toEqual([]);
+  expect(replacementWarnings()).toEqual([]);
 });

@@ -1,3 +1,5 @@
+// Runs basic-calls.ts with the SDK in Bun and Deno.
+
 import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -31,7 +33,7 @@ describe.each([
 ])('in %s', (name, runtime, flags) => {
   const program = [runtime, ...flags, PROGRAM];
 
-  test('the release that runs here is the one that the manual names', async () => {
+  test('the installed version is the one that the manual names', async () => {
     const release = /\d+\.\d+/.exec(await run([runtime, '--version']))?.[0];
     const page = readFileSync(join(ROOT, 'src/client/docs/guide.md'), 'utf8');
     expect(page).toContain(`${name} ${release} `);
@@ -41,11 +43,11 @@ describe.each([
     expect(await run(program)).toBe('done\n');
   });
 
-  test('they work on real nodes', async () => {
+  test('the basic calls work on real nodes', async () => {
     expect(await run([...program, plain.endpoints.join(',')])).toBe('done\n');
   });
 
-  test('they work with TLS', async () => {
+  test('the basic calls work with TLS', async () => {
     const identity = secure.write('app', await secure.ca.identity('admin', 'app'));
     expect(await run([...program, secure.endpoints.join(',')], identity)).toBe('done\n');
   });

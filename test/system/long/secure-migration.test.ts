@@ -10,6 +10,7 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
+/** Release 0.1.0 without TLS; this release with and without TLS; this release with TLS only. */
 type MigrationPhase = 'released' | 'mixed' | 'secure';
 
 test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no request fails', async () => {
@@ -20,13 +21,13 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   await CaFolder.init(folder, 'test', parseSetting('members', cluster.members, 'members'));
   const admin = join(folder, 'admin.pem');
 
-  async function restart(stage: MigrationPhase, load: Load, nodes = cluster.nodes): Promise<void> {
+  async function restart(phase: MigrationPhase, load: Load, nodes = cluster.nodes): Promise<void> {
     for (const node of nodes) {
       expect(await node.stop()).toBe(0);
-      node.program = stage === 'released' ? kvctlOf(checkout) : KVCTL;
-      node.clientIdentity = stage === 'released' ? '' : admin;
+      node.program = phase === 'released' ? kvctlOf(checkout) : KVCTL;
+      node.clientIdentity = phase === 'released' ? '' : admin;
       const secure = `--identity '${join(folder, `${node.id}.pem`)}'`;
-      node.launch(`exec "$@" ${{ released: '', mixed: `${secure} --insecure`, secure }[stage]}`);
+      node.launch(`exec "$@" ${{ released: '', mixed: `${secure} --insecure`, secure }[phase]}`);
       await cluster.ready();
       await load.goesOn();
     }

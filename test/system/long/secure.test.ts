@@ -1,3 +1,5 @@
+// Tests mutual TLS on real nodes, with the SDK, kvctl, Python and OpenSSL as clients.
+
 import { execFile } from 'node:child_process';
 import { copyFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -86,7 +88,7 @@ describe('a cluster that is set up as its manual says', () => {
   });
   afterAll(() => Promise.all(nodes.map((node) => node.stop())));
 
-  test('serves a program and kvctl that have only their file, and tells others what they lack', async () => {
+  test('serves a program and kvctl that have only an identity file, and tells a client without one what it lacks', async () => {
     await run(process.execPath, ['--input-type=module', '-e', PROGRAM], 'prod/shop.pem');
     expect(await succeeds('get greeting', 'prod/admin.pem')).toContain('hello');
     expect(await kvctl(`get greeting --endpoints ${n1}`, optionsAs())).toMatchObject({
@@ -127,7 +129,7 @@ describe('a cluster that is set up as its manual says', () => {
   });
 });
 
-test('more SDKs at once than one address has places all get in, and half a preface of HTTP/2 is cut off', async () => {
+test('100 SDKs connect at once despite the limit on handshakes, and a connection with half an HTTP/2 preface is closed', async () => {
   await using cluster = await InProcessCluster.start(1, { tls: true, flags: { insecure: true } });
   const identity = await cluster.ca.identity('writer', 'shop');
   const options = {
@@ -137,25 +139,27 @@ test('more SDKs at once than one address has places all get in, and half a prefa
     timeoutMs: 60_000,
   };
   await using load = new Load(await connect(options), 'load');
-  const stalled = openTcp(cluster.node().endpoint).resume();
-  stalled.write('PRI * HTTP/2');
+  const incomplete = openTcp(cluster.node().endpoint).resume();
+  incomplete.write('PRI * HTTP/2');
   await load.goesOn();
   const crowd = await Promise.all(Array.from({ length: 100 }, () => connect(options)));
   await Promise.all(crowd.map((kv) => kv.close()));
-  await eventually('the stalled connection is closed', () => stalled.closed);
+  await eventually('the incomplete connection is closed', () => incomplete.closed);
   expect(load.failures).toEqual([]);
 });
 
-test('a client whose certificate expires goes on with its renewed file, and is out without one', async () => {
+test('a client whose certificate expires keeps working if its file was renewed, and is refused otherwise', async () => {
   await using cluster = await InProcessCluster.start(1, {
     tls: true,
     limits: { checkIntervalMs: 100, retireWithinMs: 100 },
   });
-  const brief = await cluster.ca.identity('writer', 'shop', { notAfterMs: Date.now() + 6_000 });
-  const identity = cluster.write('shop', brief);
+  const shortLived = await cluster.ca.identity('writer', 'shop', {
+    notAfterMs: Date.now() + 6_000,
+  });
+  const identity = cluster.write('shop', shortLived);
   await using load = new Load(await connect({ endpoints: cluster.endpoints, identity }), 'load');
   cluster.write('shop', await cluster.ca.identity('writer', 'shop'));
-  await askAs(brief, cluster.node().endpoint, (client) =>
+  await askAs(shortLived, cluster.node().endpoint, (client) =>
     eventually('it is refused', () =>
       client.describe().then(
         () => false,
@@ -172,7 +176,7 @@ test('a client whose certificate expires goes on with its renewed file, and is o
   expect(load.failures).toEqual([]);
 });
 
-test('the local cluster does everything with --secure too', async () => {
+test('the commands of the local cluster also work with --secure', async () => {
   const main = [built('cluster/main.js'), '--state-dir', 'local'];
   const admin = join(folder, 'local/identities/admin.pem');
   const script = (line: string) => run(process.execPath, [...main, ...line.split(' ')], admin);

@@ -16,13 +16,13 @@ async function problemsOf(seed: number, defect: Defect): Promise<string> {
   return violations.map(({ law, problem }) => `${law}: ${problem}`).join('\n');
 }
 
-test('all nodes reach the newest access record under faults, and none goes back', async () => {
+test('all nodes reach the newest access record under faults, and none returns to an older one', async () => {
   for (const seed of [1, 2]) expect(await problemsOf(seed, { name: 'none' })).toBe('');
 });
 
 const DEFECTS: readonly (readonly [
   name: string,
-  seen: string,
+  violationText: string,
   change: NonNullable<Defect['node']>,
 ])[] = [
   [
@@ -41,10 +41,13 @@ const DEFECTS: readonly (readonly [
   ],
 ];
 
-test.each(DEFECTS)('a node that %s breaks law `access-converges`', async (name, seen, node) => {
-  let problems = '';
-  for (let seed = 1; seed <= 20 && !problems.includes(seen); seed++) {
-    problems = await problemsOf(seed, { name, node });
-  }
-  expect(problems).toMatch(new RegExp(`^access-converges: .* ${seen} `, 'm'));
-});
+test.each(DEFECTS)(
+  'with the planted defect that a node %s, the law `access-converges` fails',
+  async (name, violationText, node) => {
+    let problems = '';
+    for (let seed = 1; seed <= 20 && !problems.includes(violationText); seed++) {
+      problems = await problemsOf(seed, { name, node });
+    }
+    expect(problems).toMatch(new RegExp(`^access-converges: .* ${violationText} `, 'm'));
+  },
+);

@@ -6,18 +6,26 @@ import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
 import { callLike, restamped, wrapLinker } from '../../sim/defects/wrap.js';
 
-const WISH = { nodes: 3, faultsMs: 10_000, workloads: ['counters', 'counters', 'linear'] } as const;
+const RUN_OPTIONS = {
+  nodes: 3,
+  faultsMs: 10_000,
+  workloads: ['counters', 'counters', 'linear'],
+} as const;
 
 async function problemsOf(seed: number, defect?: Defect): Promise<string[]> {
-  const { violations } = await run({ ...WISH, seed, ...(defect === undefined ? {} : { defect }) });
+  const { violations } = await run({
+    ...RUN_OPTIONS,
+    seed,
+    ...(defect === undefined ? {} : { defect }),
+  });
   return violations.map(({ law, problem }) => `${seed} ${law}: ${problem}`);
 }
 
-test('an addition counts once under every fault, whoever retries and whoever asks', async () => {
+test('an addition counts once under every kind of fault', async () => {
   for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed)).toEqual([]);
 });
 
-test('it does where one node is of the first release, which knows nothing of additions', async () => {
+test('an addition counts once if one node ignores the option for additions, as release 0.1.0 does', async () => {
   const defect: Defect = {
     name: 'a node of the first release',
     linker: (linker) =>
@@ -51,11 +59,11 @@ function losingResponses({ restamps }: { readonly restamps: boolean }): Defect {
   };
 }
 
-test('it does if every addition is retried', async () => {
+test('an addition counts once if its first response is always lost', async () => {
   expect(await problemsOf(1, losingResponses({ restamps: false }))).toEqual([]);
 });
 
-test('an addition that is made again by a retry is seen', async () => {
+test('with a planted defect that gives each retry a new version, the simulation finds a double addition', async () => {
   const problems = await problemsOf(1, losingResponses({ restamps: true }));
   expect(problems.join('\n')).toContain('were added');
 });

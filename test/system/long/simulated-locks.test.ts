@@ -3,18 +3,26 @@ import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
 import { withAlteredApplyResponses } from '../../sim/defects/wrap.js';
 
-const WISH = { nodes: 3, faultsMs: 10_000, workloads: ['locks', 'locks', 'linear'] } as const;
+const RUN_OPTIONS = {
+  nodes: 3,
+  faultsMs: 10_000,
+  workloads: ['locks', 'locks', 'linear'],
+} as const;
 
 async function problemsOf(seed: number, defect?: Defect): Promise<string[]> {
-  const { violations } = await run({ ...WISH, seed, ...(defect === undefined ? {} : { defect }) });
+  const { violations } = await run({
+    ...RUN_OPTIONS,
+    seed,
+    ...(defect === undefined ? {} : { defect }),
+  });
   return violations.map(({ law, problem }) => `${seed} ${law}: ${problem}`);
 }
 
-test('a lock has one holder at a time under every fault, whoever dies and whoever asks', async () => {
+test('a lock has one holder at a time under every kind of fault', async () => {
   for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed)).toEqual([]);
 });
 
-test('a replica that takes a lock for older than it is gives it a second holder', async () => {
+test('with a planted defect that overstates the age of locks, the simulation finds a second holder', async () => {
   const defect: Defect = {
     name: 'locks look older than they are',
     peer: (peer) =>
@@ -23,5 +31,6 @@ test('a replica that takes a lock for older than it is gives it a second holder'
       ),
   };
   const problems = await Promise.all([1, 2, 3].map((seed) => problemsOf(seed, defect)));
+  // The violation says that the earlier holder still "counts on" the lock.
   expect(problems.flat().join('\n')).toContain('counts on');
 });

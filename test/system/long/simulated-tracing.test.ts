@@ -8,30 +8,34 @@ import type { Defect } from '../../sim/defects/defect.js';
 import type { SimProcess } from '../../sim/world/process.js';
 import { run, type SimRunOptions } from '../../sim/run.js';
 
-/** Traces every operation: the SDK traces only some below one and the same span. */
-class EveryOperation extends TraceRecorder {
+/**
+ * The SDK traces only some of the operations below one span. A new span object each time makes it
+ * trace all of them.
+ */
+class TraceEveryOperation extends TraceRecorder {
   override getActiveSpan() {
     return { ...super.getActiveSpan() };
   }
 }
 
-/** Runs a seed with every request traced, and expects the same of it as without. */
+/** Runs a seed with and without tracing, expects the same history, and returns the spans. */
 async function spansOf(options: SimRunOptions): Promise<Span[]> {
-  const trace = new EveryOperation();
+  const trace = new TraceEveryOperation();
   const observers = new Map<SimProcess, Observer>();
-  const of = (process: SimProcess): Observer => {
+  const observerOf = (process: SimProcess): Observer => {
     const observer =
       observers.get(process) ?? idleObserver({ nodeId: process.name, clock: process.clock });
     observers.set(process, observer);
     return observer;
   };
+  // Not a real defect: `Defect` is the simulation's way to wrap the parts of a node.
   const tracing: Defect = {
     name: 'tracing',
     trace,
-    observer: of,
-    replica: (replica, process) => of(process).wrapLocalReplica(replica),
+    observer: observerOf,
+    replica: (replica, process) => observerOf(process).wrapLocalReplica(replica),
     coordinator(coordinator, process) {
-      const backend = new ObservedBackend(coordinator, of(process));
+      const backend = new ObservedBackend(coordinator, observerOf(process));
       return {
         ...coordinator,
         execute: (operation) => backend.execute(operation),
@@ -53,7 +57,7 @@ test.each([1, 3])('seed %i gives the same history with and without tracing', asy
   expect((await spansOf({ seed, faultsMs: 3_000 })).length).toBeGreaterThan(1_000);
 });
 
-test('while no process ends, every span has its parent, in retries, hedges and repairs too', async () => {
+test('if no process crashes, every span has its parent, in retries, hedges and repairs too', async () => {
   const faults = ['pause', 'cut', 'delay', 'reset'] as const;
   const shape = { replication: 3, upgrades: false, spares: 0, faultGapMs: 300 };
   const spans = await spansOf({ seed: 2, nodes: 3, faultsMs: 3_000, faults, shape });

@@ -6,6 +6,7 @@ test.each([
   ['gets', 3],
   ['iterators', 4],
 ] as const)(
-  'by %s, LevelDB reads as a map does, whatever is open or under way (seed %i)',
+  'a store that reads with %s returns what a map would, during concurrent operations (seed %i)',
+  // Each run applies 1,500 random steps to both LevelDB and an in-memory model.
   (readsBy, seed) => runAgainstModel(seed, 1_500, readsBy),
 );

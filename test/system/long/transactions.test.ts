@@ -31,7 +31,8 @@ function onCluster(words: string, ...lines: object[]): Promise<KvctlResult> {
   return kvctl(`${words} --endpoints ${cluster.endpoints.join()}`, { input });
 }
 
-function unary(name: string, request: object): Promise<unknown> {
+/** Calls a method with a plain gRPC client. Resolves to the response, or to the error's text. */
+function callUnary(name: string, request: object): Promise<unknown> {
   const method = (loadSync(PROTO, { enums: String })['quorate.v1.Kv'] as ServiceDefinition)[
     name
   ] as MethodDefinition<object, object>;
@@ -71,14 +72,14 @@ test('a unary Commit that is sent twice with one id applies once', async () => {
   const key = Buffer.from('unary');
   const items = [{ key, expect: { absent: true }, put: Buffer.alloc(0) }];
   const requestId = { wallMs: Date.now(), writer: Buffer.alloc(8, 7) };
-  const first = await unary('Commit', { items, requestId });
+  const first = await callUnary('Commit', { items, requestId });
   expect(first).toMatchObject({ committed: true });
-  expect(await unary('Commit', { items, requestId })).toEqual(first);
-  expect(await unary('Outcome', { key, requestId, ofCommit: true })).toMatchObject({
+  expect(await callUnary('Commit', { items, requestId })).toEqual(first);
+  expect(await callUnary('Outcome', { key, requestId, ofCommit: true })).toMatchObject({
     result: 'APPLIED',
   });
-  expect(await unary('Commit', { items })).toMatchObject({ key, found: { found: true } });
-  expect(await unary('Commit', {})).toContain('must be 1 to 32');
+  expect(await callUnary('Commit', { items })).toMatchObject({ key, found: { found: true } });
+  expect(await callUnary('Commit', {})).toContain('must be 1 to 32');
   expect(await kv.get('unary')).toBe('');
 });
 
@@ -102,7 +103,7 @@ test('kvctl saga shows a run whose undo fails as stuck', async () => {
   expect((await onCluster('saga list')).stdout).toMatch(/unreadable .*saga\/trip\/run\/a\/1/);
 });
 
-test('while a decision cannot be reached, writes, explain and doctor say so', async () => {
+test('while a transaction cannot be decided, a blocked write, explain and doctor all report it', async () => {
   around(DecisionRounds, 'decide', () =>
     Promise.reject(new KvError('NO_QUORUM', 'n4 unreachable')),
   );

@@ -1,3 +1,7 @@
+// Causes one problem after another in a real cluster, and checks that `kvctl doctor` and the alert
+// rules report it. `emptyQueries` lists the PromQL queries that have no result, so an empty string
+// means that all of them match.
+
 import { readFileSync, rmSync } from 'node:fs';
 import { connect as dial } from 'node:net';
 import { join } from 'node:path';
@@ -27,15 +31,17 @@ import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 import { askAs, settingsFor } from '../../support/unary-calls.js';
 
-/** These also depend on how busy the machine is. */
-const BY_TIMING = ['Slow', 'DiskSlow', 'Overloaded'];
+/** Alerts that may also fire merely because the machine is busy. */
+const LOAD_DEPENDENT_ALERTS = ['Slow', 'DiskSlow', 'Overloaded'];
+const RELEASE_0_1_0 = '4bc9043';
 const KEY = Buffer.from('k');
+/** A preloaded module: SIGWINCH fills the node's heap, and SIGUSR2 moves its clocks an hour forward. */
 const HARDSHIP = builtUrl('test/features/observability/hardship.js');
 
 const firing = (name: string) => `ALERTS{alertstate="firing",alertname="Quorate${name}"}`;
 
 /** Waits until the alert would fire if the cluster went on as in the last second. */
-async function alertFires(settings: Settings, name: string): Promise<void> {
+async function untilAlertFires(settings: Settings, name: string): Promise<void> {
   const look = () => fetchClusterStatus(settings, () => sleep(1_000));
   await expect
     .poll(async () => emptyQueries(await look(), [firing(name)]), { timeout: 40_000 })
@@ -53,7 +59,7 @@ function probe(kind: string, port: number | undefined): Promise<boolean> {
 }
 
 /** Waits until one run of doctor names all these troubles, given by name or sentence. */
-async function doctorNames(settings: Settings, ...troubles: string[]): Promise<void> {
+async function untilDoctorReports(settings: Settings, ...troubles: string[]): Promise<void> {
   const found = async () => JSON.stringify(await diagnose(settings));
   const all = new RegExp(troubles.map((trouble) => `(?=.*${trouble})`).join(''));
   await expect.poll(found, { timeout: 40_000 }).toMatch(all);
@@ -73,14 +79,14 @@ function put({ endpoints }: Pick<Settings, 'endpoints'>, key = KEY): Promise<unk
   return askAs('', endpoints[0] as string, (node) => node.put(key, KEY));
 }
 
-type Scene = [
+type Scenario = [
   name: string,
   provoke: (n2: InProcessNode, n3: InProcessNode) => unknown,
   found: string[],
   alerts: string[],
 ];
 
-test.each<Scene>([
+test.each<Scenario>([
   ['nothing', () => {}, [], []],
   [
     'a node that is down',
@@ -131,7 +137,7 @@ test.each<Scene>([
     ['Slow', 'DiskSlow'],
   ],
   [
-    'a rebuild that is stuck',
+    'a rebuild that waits for a node',
     async (n2, n3) => {
       await Promise.all([n2.stop(), n3.stop()]);
       n3.disk.wipe();
@@ -141,7 +147,7 @@ test.each<Scene>([
     ['NodeDown', 'NotServing', 'Errors'],
   ],
   [
-    'a stranger at the address of a member',
+    'a node of another cluster at the address of a member',
     async (_, n3) => {
       await n3.stop();
       n3.disk.wipe();
@@ -156,10 +162,10 @@ test.each<Scene>([
   await put(cluster);
   await provoke(cluster.node('n2'), cluster.node('n3'));
   repeat((count) => put(cluster, Buffer.from(`k${count}`)));
-  await doctorNames(settings, ...found);
+  await untilDoctorReports(settings, ...found);
   const first = await fetchClusterStatus(settings);
   await Promise.allSettled([put(cluster)]);
-  const allowed = [...alerts, ...BY_TIMING].join('|');
+  const allowed = [...alerts, ...LOAD_DEPENDENT_ALERTS].join('|');
   const queries = [
     ...alerts.map(firing),
     `absent(ALERTS{alertname!~"Quorate(${allowed})"})`,
@@ -168,7 +174,7 @@ test.each<Scene>([
   expect(await emptyQueries(await refreshStatus(settings, first), queries)).toBe('');
 });
 
-test('slow explains an untraced put by its commit, and promtool accepts the metrics', async () => {
+test('kvctl slow shows the disk commit that delayed an untraced put, and promtool accepts the metrics', async () => {
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
   cluster.node('n3').disk.syncMs = 1_000;
@@ -201,8 +207,12 @@ test('doctor names a hot key, and a client that overloads a node', async () => {
       Promise.allSettled(Array.from({ length: 1_000 }, () => kv.put('k', 'v', options))),
     );
   }
-  await doctorNames(cluster.settings, 'requests are for k', 'has the most requests in flight')
-    .then(() => alertFires(cluster.settings, 'Overloaded'))
+  await untilDoctorReports(
+    cluster.settings,
+    'requests are for k',
+    'has the most requests in flight',
+  )
+    .then(() => untilAlertFires(cluster.settings, 'Overloaded'))
     .finally(() => closing.abort());
   for (const node of cluster.nodes) node.disk.syncMs = 0;
 });
@@ -215,15 +225,15 @@ test('doctor names a process that hangs, its pause afterwards, and a lack of fil
   n3.launch('ulimit -n 300; exec "$@"');
   await cluster.ready();
   n3.signal('SIGSTOP');
-  await doctorNames(settings, 'n3 is not responding');
+  await untilDoctorReports(settings, 'n3 is not responding');
   n3.signal('SIGCONT');
-  await doctorNames(settings, 'n3 was unresponsive for');
+  await untilDoctorReports(settings, 'n3 was unresponsive for');
   await cluster.ready();
   for (let i = 0; i < 300; i++) {
     const socket = dial(Number(n3.endpoint.split(':')[1]), '127.0.0.1').on('error', () => {});
     onTestFinished(() => void socket.destroy());
   }
-  await doctorNames(settings, 'n3 accepts no new connections');
+  await untilDoctorReports(settings, 'n3 accepts no new connections');
 });
 
 test('doctor and an alert report a heap that is nearly full', async () => {
@@ -234,12 +244,12 @@ test('doctor and an alert report a heap that is nearly full', async () => {
   cluster.node('n1').launch(`NODE_OPTIONS='${options}' exec "$@"`);
   await cluster.ready();
   cluster.node('n1').signal('SIGWINCH');
-  await doctorNames(settings, 'memory-low');
-  await alertFires(settings, 'Resources');
+  await untilDoctorReports(settings, 'memory-low');
+  await untilAlertFires(settings, 'Resources');
 });
 
-test('an hour later, doctor names a stalled upgrade, and replicas that were not repaired', async () => {
-  await using cluster = await ProcessCluster.start(2, [], kvctlOf(builtCheckout('4bc9043')));
+test('an hour later, doctor names an unfinished upgrade, and replicas that were not repaired', async () => {
+  await using cluster = await ProcessCluster.start(2, [], kvctlOf(builtCheckout(RELEASE_0_1_0)));
   const settings = settingsFor(cluster.endpoints);
   cluster.node('n1').program = KVCTL;
   for (const node of cluster.nodes) {
@@ -249,18 +259,18 @@ test('an hour later, doctor names a stalled upgrade, and replicas that were not 
   await cluster.ready();
   expect(JSON.stringify(await diagnose(settings))).not.toMatch(/mixed-releases|replicas-differ/);
   for (const node of cluster.nodes) node.signal('SIGUSR2');
-  await doctorNames(settings, 'mixed-releases', 'n2 runs 0.1.0, which does not report');
+  await untilDoctorReports(settings, 'mixed-releases', 'n2 runs 0.1.0, which does not report');
   await cluster.node('n2').stop();
   cluster.node('n1').signal('SIGUSR2');
-  await doctorNames(settings, 'n1 and n2 have not been confirmed in sync');
-  await alertFires(settings, 'NotRepaired');
+  await untilDoctorReports(settings, 'n1 and n2 have not been confirmed in sync');
+  await untilAlertFires(settings, 'NotRepaired');
 });
 
-test('alerts report a certificate that ends, and a status in which the disk fills', async () => {
+test('alerts report a certificate that expires soon, and a disk that is filling up', async () => {
   await using secure = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
   const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
   const settings = { ...settingsFor(secure.endpoints), identity };
-  await alertFires(settings, 'CertificateEnds');
+  await untilAlertFires(settings, 'CertificateEnds');
   const look = await fetchClusterStatus(settings, () => sleep(1_000));
   for (const [written, query] of [
     [0, `absent(${firing('DiskFills')})`],

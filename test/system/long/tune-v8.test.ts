@@ -1,4 +1,5 @@
-// What V8 does to a node and to the SDK, as its own traces tell.
+// Checks the effects of `tuneV8` in V8's own traces, mostly by comparing a tuned process with an
+// untuned one.
 
 import { execFile, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -11,7 +12,7 @@ import { built, builtUrl } from '../../support/paths.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-/** A node that is started by `entry`. Only `kvctl.js` tunes V8. */
+/** Starts a node through `entry`. Only `kvctl.js` tunes V8. */
 async function serve(entry: 'kvctl.js' | 'command-line.js', v8Flags: readonly string[]) {
   const folder = tempFolder();
   const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
@@ -59,12 +60,16 @@ test('the memory reducer, which drops compiled code, does not run in a node', as
   if (known.includes('--trace-memory-reducer')) traced.push('--trace-memory-reducer');
   const node = await serve('kvctl.js', traced);
   const untuned = await serve('command-line.js', traced);
-  await eventually('it runs in an untuned one', () => untuned.output.includes('Memory reducer'));
-  await eventually('the node collects otherwise', () => node.output.includes('Mark-Compact'));
+  await eventually('the reducer runs in the untuned node', () =>
+    untuned.output.includes('Memory reducer'),
+  );
+  await eventually('the tuned node makes a full collection', () =>
+    node.output.includes('Mark-Compact'),
+  );
   expect(node.output).not.toContain('Memory reducer');
 });
 
-test('a node does not learn from a burst that its requests live long', async () => {
+test('after a burst, V8 does not allocate the requests of a tuned node in the old generation', async () => {
   for (const entry of ['command-line.js', 'kvctl.js'] as const) {
     const node = await serve(entry, ['--trace-pretenuring-statistics']);
     await getsThenPuts(node.endpoint, []);
@@ -74,7 +79,7 @@ test('a node does not learn from a burst that its requests live long', async () 
   }
 });
 
-test('a class does not become a hash table after full collections between its first objects', async ({
+test('with tuning, objects keep fast properties although full collections follow the first few of their class', async ({
   skip,
 }) => {
   skip(Number.parseInt(process.versions.node) < 22, 'Node.js 20 lacks the flag');
@@ -100,10 +105,10 @@ test('a class does not become a hash table after full collections between its fi
   }
 });
 
-test('the SDK gets compiled when a program turns from gets to puts', async () => {
+test('V8 optimizes the SDK although a program switches from gets to puts', async () => {
   const { endpoint } = await serve('kvctl.js', []);
   const trace = await getsThenPuts(endpoint, ['--trace-opt']);
   expect(trace).toMatch(/completed optimizing .*ClientOperation/);
-  // A layout that changes while V8 compiles ends that one attempt.
+  // V8 aborts an attempt if an object's layout changes meanwhile, so a few aborts are normal.
   expect(trace.match(/aborted optimizing .*ClientOperation/g)?.length ?? 0).toBeLessThan(5);
 });

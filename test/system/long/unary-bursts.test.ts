@@ -23,17 +23,17 @@ import { tempFolder } from '../../support/temp-folder.js';
 const BUDGET_MIB = 192;
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
 const sources = join(import.meta.dirname, 'unary-bursts');
-const top = tempFolder();
+const rootFolder = tempFolder();
 const run = promisify(execFile);
 
 beforeAll(async () => {
   const GOPATH = [process.env['GOPATH'], '/usr/share/gocode'].filter(Boolean).join(':');
   const env = { ...process.env, GO111MODULE: 'off', GOPATH, CGO_ENABLED: '0' };
-  await run('go', ['build', '-o', join(top, 'burst'), 'burst.go'], { cwd: sources, env });
+  await run('go', ['build', '-o', join(rootFolder, 'burst'), 'burst.go'], { cwd: sources, env });
 });
 
 async function startNode(security: string) {
-  const data = tempFolder(top);
+  const data = tempFolder(rootFolder);
   const endpoint = `127.0.0.1:${(await freePorts(1))[0]}`;
   let flags = `--node n1 --members n1=${endpoint} --data ${data}/n1 --memory ${BUDGET_MIB}MiB`;
   if (security === 'TLS') {
@@ -68,7 +68,7 @@ function peakMibOf(node: NodeProcess): number {
 }
 
 describe.each([
-  { library: 'grpc-go', file: join(top, 'burst'), args: [] },
+  { library: 'grpc-go', file: join(rootFolder, 'burst'), args: [] },
   { library: 'grpcio', file: PYTHON, args: [join(sources, 'burst.py')] },
   {
     library: 'grpc-js',
@@ -86,13 +86,13 @@ describe.each([
   }
 
   describe.each(['TLS', 'no TLS'])('with %s', (security) => {
-    test('20,000 puts at once succeed, and the node stays within its container', async () => {
+    test('20,000 puts at once succeed, and the node uses less than twice its --memory', async () => {
       const node = await startNode(security);
       expect(await load(node, 40, 0, 500)).toEqual({ 'Put OK': 20_000 });
       expect(peakMibOf(node)).toBeLessThan(2 * BUDGET_MIB);
     });
 
-    test('puts do not wait for the long polls that fill their share', async () => {
+    test('puts succeed while long polls use up all the capacity that a node allows them', async () => {
       const node = await startNode(security);
       expect(await load(node, 20, 150, 50)).toEqual({ 'Put OK': 1_000 });
     });

@@ -1,3 +1,6 @@
+// Upgrades clusters of real earlier releases, which are built from their commits. `kvctlTranscript`
+// returns kvctl's exit code, a colon, and its output.
+
 import { spawnSync } from 'node:child_process';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,7 +15,7 @@ import { built } from '../../support/paths.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 import { settingsFor } from '../../support/unary-calls.js';
 
-async function install(node: NodeProcess, program: string): Promise<void> {
+async function restartWith(node: NodeProcess, program: string): Promise<void> {
   await node.stop();
   node.program = program;
   node.launch();
@@ -22,7 +25,7 @@ describe.each(RELEASES)('a cluster of release %s', (release) => {
   const { commit } = RELEASED[release];
 
   test.runIf(RELEASES.indexOf(release) < RELEASES.indexOf('0.4.0'))(
-    'cannot forward calls, and through one tunnel the tools say so',
+    'cannot forward calls, and doctor says so when it reaches only one node',
     async () => {
       await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));
       using tunnel = await openTunnel(cluster.endpoints);
@@ -51,7 +54,7 @@ describe('a cluster of an earlier folder format', () => {
     expect(await onN1('put k before', earlier)).toMatch(/^0: /);
     expect(await onN1('cluster finalize')).toContain('Upgrade all nodes first');
     for (const node of [n1, n2]) {
-      await install(node, KVCTL);
+      await restartWith(node, KVCTL);
       await cluster.ready();
     }
     expect(await onN1('cluster status')).toContain('waiting for the new release on n3');
@@ -65,13 +68,13 @@ describe('a cluster of an earlier folder format', () => {
     rmSync(join(cluster.folder, 'n3'), { recursive: true });
     n3.launch();
     await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
-    await install(n3, KVCTL);
+    await restartWith(n3, KVCTL);
     await cluster.ready();
 
-    await install(n3, earlier);
+    await restartWith(n3, earlier);
     expect(await n3.ended()).not.toBe(0);
     expect(n3.log).toContain('the data folder has format 5');
-    await install(n3, KVCTL);
+    await restartWith(n3, KVCTL);
     await cluster.ready();
     expect(await onN1('cluster status')).not.toContain('Upgrade:');
     expect(await onN1('get k --consistency ALL', earlier)).toMatch(/^0: before/);
@@ -87,7 +90,7 @@ test('the tools say that an upgrade from 0.8.0 is not finalized, and then why it
     cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
   );
   for (const node of cluster.nodes) {
-    await install(node, KVCTL);
+    await restartWith(node, KVCTL);
     await cluster.ready();
   }
   const { notes, findings } = await diagnose(settingsFor(cluster.endpoints));
@@ -96,25 +99,25 @@ test('the tools say that an upgrade from 0.8.0 is not finalized, and then why it
 
   await n3.stop();
   expect(await onN1('cluster finalize --dead n3')).toMatch(/^0: /);
-  await install(n3, earlier);
+  await restartWith(n3, earlier);
   await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
   for (const line of ['cluster status', 'doctor']) {
     const text = await onN1(line);
     expect(text).toMatch(/^5: .*n3 is rejected by n1, n2: .*0\.8\.0.*Install release/s);
     expect(text).not.toContain('waiting to hear');
   }
-  await install(n3, KVCTL);
+  await restartWith(n3, KVCTL);
   await cluster.ready();
   expect(await onN1('doctor')).not.toMatch(/finalize|rejected/);
 });
 
-test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either', async () => {
+test('the kvctl of 0.3.0 and the current one both find a cluster of the two releases healthy', async () => {
   const earlier = kvctlOf(builtCheckout(RELEASED['0.3.0'].commit));
   await using cluster = await ProcessCluster.start(3, [], earlier);
   await eventually('the new cluster has finalized itself', () =>
     cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
   );
-  await install(cluster.node('n1'), KVCTL);
+  await restartWith(cluster.node('n1'), KVCTL);
   await cluster.ready();
   for (const program of [earlier, KVCTL]) {
     const onCluster = (line: string) =>

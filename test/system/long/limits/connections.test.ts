@@ -1,3 +1,6 @@
+// Checks the documented limits on connections and roles. `expectRefusal` expects an error that
+// names the given limit.
+
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -50,7 +53,7 @@ afterAll(async () => {
 test.each([
   [64, TIMEOUTS],
   [200, { ...TIMEOUTS, connectTimeoutMs: 30_000 }],
-])('%i applications connect from one address at the same moment', async (count, timeouts) => {
+])('%i applications can connect from one address at once', async (count, timeouts) => {
   const identity = await ca.identity('writer', 'crowd');
   const applications = times(count, async (n) => {
     await using kv = await connect({ endpoints: node.endpoint, identity, ...timeouts });
@@ -59,7 +62,7 @@ test.each([
   expect(await countResults(applications)).toEqual({ ok: count });
 });
 
-test('a node keeps 64 connections without an identity from one address, until their time is up', async () => {
+test('a node keeps 64 connections without an identity from one address, until their handshakes time out', async () => {
   const sockets = times(100, () => openTcp(node.endpoint).resume());
   const closed = sockets.map((socket) => once(socket, 'close'));
   await eventually('64 are left', () => sockets.filter((one) => !one.closed).length === 64);
@@ -67,7 +70,7 @@ test('a node keeps 64 connections without an identity from one address, until th
   await Promise.all(closed);
 });
 
-const openAll = async (pem: string) => {
+const open2048Connections = async (pem: string) => {
   const options = { identity: new IdentitySource(pem), timeoutMs: 60_000 };
   const clients = times(2_048, () => openUnaryClient(node.endpoint, options));
   onTestFinished(() => clients.forEach((client) => client.close()));
@@ -77,20 +80,20 @@ const openAll = async (pem: string) => {
 };
 
 test('a node serves 4,096 connections, 2,048 for one name, and refuses the next one', async () => {
-  const [shop, late] = [await ca.identity('writer', 'shop'), await ca.identity('writer', 'late')];
-  const clients = await openAll(shop);
+  const [shop, third] = [await ca.identity('writer', 'shop'), await ca.identity('writer', 'late')];
+  const clients = await open2048Connections(shop);
   await expectRefusal(() => describeAs(shop), 2_048, 'OVERLOADED');
-  clients.push(...(await openAll(await ca.identity('writer', 'till'))));
-  await expectRefusal(() => describeAs(late), 4_096, 'OVERLOADED');
+  clients.push(...(await open2048Connections(await ca.identity('writer', 'till'))));
+  await expectRefusal(() => describeAs(third), 4_096, 'OVERLOADED');
   expect(await describeAs(nodeIdentity)).toMatchObject({ nodeId: 'n1' });
 
   // One process plays all clients, and must keep answering the node's keepalive pings.
   await forEachConcurrently([...clients.entries()], 256, async ([n, client]) => {
     await client.put(Buffer.from(`key/${n}`), Buffer.from('v'));
   });
-  await expectRefusal(() => describeAs(late), 4_096, 'OVERLOADED');
+  await expectRefusal(() => describeAs(third), 4_096, 'OVERLOADED');
   for (const client of clients) client.close();
-  await eventually('there is room again', async () => (await codeOf(describeAs(late))) === 'ok');
+  await eventually('there is room again', async () => (await codeOf(describeAs(third))) === 'ok');
 });
 
 const prefixOf = (role: number, n: number, bytes: number) => `${role}/${n}/`.padEnd(bytes, '.');
@@ -116,7 +119,7 @@ function storeAccess({ roles = 256, prefixes = 16, bytes = 128, revoked = 4_096 
   });
 }
 
-test('a cluster has 256 roles of 16 prefixes and 4,096 revoked names, if they fit into one value', async () => {
+test('a cluster can store 256 roles of 16 prefixes and 4,096 revoked names, if they fit into one value', async () => {
   await storeAccess({ roles: 128, bytes: 256 });
   await storeAccess({});
   await expectRefusal(() => storeAccess({ roles: 257 }), 256);

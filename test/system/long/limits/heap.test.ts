@@ -21,7 +21,7 @@ async function drain(items: AsyncIterable<unknown>): Promise<void> {
   for await (const _ of items);
 }
 
-test('overload of every kind at once fills less than half of the smallest heap', async () => {
+test('under every kind of overload at once, live objects fill less than half of the smallest heap', async () => {
   await using cluster = await ProcessCluster.create(3, [`--memory=${MIN_MEMORY_BYTES}`]);
   const liveMib: number[] = [];
   for (const node of cluster.nodes) {
@@ -39,6 +39,7 @@ test('overload of every kind at once fills less than half of the smallest heap',
 
   // A frozen replica also fills the queues between nodes.
   cluster.node('n3').signal('SIGSTOP');
+  // The counts are arbitrary, and together far more than the nodes can admit.
   const watching = new AbortController();
   const watches = countResults(
     clients.flatMap((kv, client) =>
@@ -62,7 +63,7 @@ test('overload of every kind at once fills less than half of the smallest heap',
   cluster.node('n3').signal('SIGCONT');
 
   await waitUntilIdle(cluster.endpoints);
-  // An idle node has about 30 MiB.
+  // An idle node has about 30 MiB of live objects, so more than 50 MiB shows that the load arrived.
   expect(Math.max(...liveMib)).toBeGreaterThan(50);
   expect(Math.max(...liveMib)).toBeLessThan(planMemory(MIN_MEMORY_BYTES).oldSpaceBytes / MIB / 2);
 });

@@ -57,7 +57,7 @@ test('1,000 waiters for one lock get it one after another', async () => {
   expect(tokens).toEqual(tokens.toSorted());
 });
 
-test('holders beyond the 256 that watch their keys also notice a delete', async () => {
+test('300 holders notice that their locks were deleted, although only 256 of them watch their keys', async () => {
   const locks = await Promise.all(times(300, (n) => holder.lock(`${n}`, { ttlMs })));
   await Promise.all(times(300, (n) => rival.delete(`lock/${n}`, { consistency: 'LINEARIZABLE' })));
   await eventually('all signals fire', () => locks.every(({ signal }) => signal.aborted));

@@ -1,3 +1,5 @@
+// Checks the documented limits on concurrent requests, on three real nodes.
+
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
 import { openUnaryClient, type UnaryClient } from '../../../../src/wire/client/unary-client.js';
@@ -26,7 +28,7 @@ afterEach(async () => {
 });
 
 test.each(['QUORUM', 'LINEARIZABLE'] as const)(
-  'a connection sends 2,048 requests at %s at once, and further ones wait their turn',
+  'a connection sends 2,048 requests at %s at once, and further ones wait',
   async (consistency) => {
     const puts = times(2_500, (n) => kv.put(`key/${n}`, `${n}`, { consistency }));
     expect(await countResults(puts)).toEqual({ ok: 2_500 });
@@ -35,14 +37,14 @@ test.each(['QUORUM', 'LINEARIZABLE'] as const)(
   },
 );
 
-test('a connection sends 16 MiB at once, and further values wait their turn', async () => {
+test('a connection sends 16 MiB at once, and further values wait', async () => {
   const value = 'v'.repeat(MIB);
   expect(await countResults(times(24, (n) => kv.put(`key/${n}`, value)))).toEqual({ ok: 24 });
   const values = await Promise.all(times(24, (n) => kv.get(`key/${n}`)));
   expect(values.filter((one) => one === value).length).toBe(24);
 });
 
-test('a node that is sent more than 64 MiB at once lets the calls wait', async () => {
+test('a node that is sent more than 64 MiB at once makes the calls wait instead of failing them', async () => {
   const value = Buffer.alloc(MIB);
   const puts = times(80, (n) =>
     askAs('', n1.endpoint, (node) => node.put(Buffer.from(`key/${n}`), value)),
@@ -50,7 +52,7 @@ test('a node that is sent more than 64 MiB at once lets the calls wait', async (
   expect(await countResults(puts)).toEqual({ ok: 80 });
 });
 
-test('a node has 8,192 requests in flight, and refuses the next one', async () => {
+test('a node admits 8,192 requests at once, and refuses the next one', async () => {
   const value = Buffer.from('v');
   // Writes at ALL stay in flight while a replica is frozen. A batch runs 256 of them at once.
   cluster.node('n3').signal('SIGSTOP');

@@ -1,3 +1,6 @@
+// Checks the documented size limits on three real nodes: the largest request succeeds, and a larger
+// one is refused. `expectRefusal` expects an error that names the given limit.
+
 import { afterAll, afterEach, beforeAll, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
 import { ProcessCluster } from '../../../support/process-cluster.js';
@@ -115,7 +118,7 @@ test('a unary batch carries 4 MiB, and returns up to 2 MiB of values', () =>
     await expect(putEach(2 * MIB)).rejects.toThrow('larger than max');
   }));
 
-test('a step of a saga changes 30 keys', async () => {
+test('a step of a saga can change 30 keys, but not 31', async () => {
   const saga = kv.saga<number>('wide', [
     {
       name: 'put',

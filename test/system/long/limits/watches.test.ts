@@ -8,13 +8,13 @@ import { eventually } from '../../../support/eventually.js';
 import { ROOT } from '../../../support/paths.js';
 import { type NodeProcess, ProcessCluster } from '../../../support/process-cluster.js';
 
-const LIMIT = 8_192;
+const MAX_WATCHES = 8_192;
 const WITHIN_MS = 120_000;
 /** Release 0.5.0, the last one without watch groups. */
-const EARLIER = 'c7abb74c';
+const EARLIER_COMMIT = 'c7abb74c';
 
 /** One watch for each user, and the last value and token that it has delivered. */
-class Users {
+class UserWatches {
   readonly tokens: string[] = [];
   readonly #values: (string | undefined)[];
   readonly #resolvedMs: number[];
@@ -29,8 +29,8 @@ class Users {
       this.#follow(kv, user, token).catch((error: unknown) => this.#errors.push(error));
   }
 
-  static open(kv: Kv<string>, count: number): Users {
-    return new Users(
+  static open(kv: Kv<string>, count: number): UserWatches {
+    return new UserWatches(
       kv,
       Array.from({ length: count }, () => 'everything'),
     );
@@ -74,7 +74,7 @@ async function watchesOn({ endpoint }: NodeProcess): Promise<number> {
 }
 
 /** Rejects if a put, get or scan of `kv` fails before `work` is done. */
-async function keepWorking(kv: Kv<string>, work: Promise<void>): Promise<void> {
+async function expectServiceDuring(kv: Kv<string>, work: Promise<void>): Promise<void> {
   const done = work.then(
     () => true,
     () => true,
@@ -87,33 +87,33 @@ async function keepWorking(kv: Kv<string>, work: Promise<void>): Promise<void> {
   await work;
 }
 
-test('a connection has 8,192 watches, which survive a kill and a restart without hurting other clients', async () => {
+test('a connection can have 8,192 watches, which survive a kill and a restart without hurting other clients', async () => {
   await using cluster = await ProcessCluster.start(3);
   const { endpoints, nodes } = cluster;
   await using kv = await connect({ endpoints });
   await using other = await connect({ endpoints });
-  const users = Users.open(kv, LIMIT);
+  const users = UserWatches.open(kv, MAX_WATCHES);
   await expect(kv.cached()).rejects.toMatchObject({
     code: 'OVERLOADED',
     message: expect.stringContaining('8192 watches, which is the limit'),
   });
-  await keepWorking(other, users.catchUp());
+  await expectServiceDuring(other, users.catchUp());
   await users.expectDelivery(other, 'opened');
 
   let counts: number[] = [];
   await eventually('the nodes report all watches', async () => {
     counts = await Promise.all(nodes.map(watchesOn));
-    return counts.reduce((sum, count) => sum + count) === LIMIT;
+    return counts.reduce((sum, count) => sum + count) === MAX_WATCHES;
   });
   await nodes[counts.indexOf(Math.max(...counts))]?.stop('SIGKILL');
-  await keepWorking(other, users.catchUp());
+  await expectServiceDuring(other, users.catchUp());
   await users.expectDelivery(other, 'after a kill');
-  expect(users.resets).toBe(LIMIT);
+  expect(users.resets).toBe(MAX_WATCHES);
 
   await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
   for (const node of nodes) node.launch();
   await cluster.ready();
-  await keepWorking(other, users.catchUp());
+  await expectServiceDuring(other, users.catchUp());
   await users.expectDelivery(other, 'after a restart');
 
   users.close();
@@ -124,24 +124,24 @@ test('a connection has 8,192 watches, which survive a kill and a restart without
 });
 
 test.each(['this', 'the earlier'])(
-  'on nodes of %s release, the SDKs of both continue from the tokens of each other',
+  'on nodes of %s release, the SDKs of both releases resume a watch from the tokens of the other',
   async (release) => {
-    const checkout = builtCheckout(EARLIER);
+    const checkout = builtCheckout(EARLIER_COMMIT);
     const sdk = await loadModule<{ connect: typeof connect }>(checkout, 'src/index.js');
     await using cluster = await ProcessCluster.start(
       3,
       [],
       kvctlOf(release === 'this' ? ROOT : checkout),
     );
-    await using present = await connect({ endpoints: cluster.endpoints });
+    await using current = await connect({ endpoints: cluster.endpoints });
     await using earlier = await sdk.connect({ endpoints: cluster.endpoints });
-    let users = Users.open(present, 50);
-    await users.expectDelivery(present, 'first');
-    for (const [i, kv] of [earlier, present].entries()) {
+    let users = UserWatches.open(current, 50);
+    await users.expectDelivery(current, 'first');
+    for (const [i, kv] of [earlier, current].entries()) {
       await users.catchUp();
       users.close();
-      users = new Users(kv, users.tokens);
-      await users.expectDelivery(present, `${i}`);
+      users = new UserWatches(kv, users.tokens);
+      await users.expectDelivery(current, `${i}`);
       expect(users.resets).toBe(0);
     }
   },
