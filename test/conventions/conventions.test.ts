@@ -1,6 +1,7 @@
 // Checks the rules for the repository's own code and pages. Each rule is applied to the real files,
 // and also to made-up files, to show that it detects a violation.
 
+import { readFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
 import manifest from '../../package.json' with { type: 'json' };
 import { ADVICE, untestedAdvice } from './destructive-advice.js';
@@ -247,4 +248,12 @@ describe('the Markdown pages', () => {
       'a/b.md: names f.ts, which does not exist',
     ]);
   });
+});
+
+test('the glossary has at most 80 terms, and defines each of them once', () => {
+  const [, glossary = ''] = readFileSync('src/README.md', 'utf8').split('## Glossary');
+  const terms = glossary.match(/(?<=^\| )[a-z][^|]*?(?= +\|)/gm) ?? [];
+  expect(terms).toContain('stage');
+  expect(terms.length).toBeLessThanOrEqual(80);
+  expect(terms).toEqual([...new Set(terms)]);
 });

@@ -106,11 +106,10 @@ export class ChangeRequests {
   ): Promise<MemberChangeStarted> {
     const { ports, ballots } = this.reconfiguration;
     const { replica, clock, timers, random } = ports;
-    const unresponsive = await this.#findUnresponsiveNodes(requested);
+    const unreachable = await this.#findUnreachableNodes(requested);
     this.#validate(requested);
     // A rescue always needs all survivors, even if it turns out below that no vote is needed.
-    if (requested.kind === 'rescue')
-      checkVoters(replica.memberList.layout, requested, unresponsive);
+    if (requested.kind === 'rescue') checkVoters(replica.memberList.layout, requested, unreachable);
     // The nonce distinguishes this rescue from any other, if the change is one.
     const nonce = toHex(random.bytes(8));
     // Cells cannot be planned without the zones that the new nodes report.
@@ -119,7 +118,7 @@ export class ChangeRequests {
     // the change. It throws if the change is not allowed.
     const needsVote =
       planMemberChange(replica.memberList.layout, resolved ?? requested, nonce) !== undefined;
-    if (needsVote) checkVoters(replica.memberList.layout, requested, unresponsive);
+    if (needsVote) checkVoters(replica.memberList.layout, requested, unreachable);
     const change = resolved ?? (await this.#resolveNewNodes(requested));
     const lost =
       change.kind === 'rescue' ? [...replica.memberList.layout.list.lost, ...change.lost] : [];
@@ -197,7 +196,7 @@ export class ChangeRequests {
    * Returns the nodes that do not respond. Querying them also fetches the newest member list. Nodes
    * that are declared dead are not waited for.
    */
-  async #findUnresponsiveNodes({ absent }: MemberChange): Promise<string[]> {
+  async #findUnreachableNodes({ absent }: MemberChange): Promise<string[]> {
     const { replica, peerOf } = this.reconfiguration.ports;
     // Until the upgrade is finalized, `#validate` refuses every change, so no node need be queried.
     if (!replica.features.report.final.includes(MEMBER_LIST_FEATURE)) return [];
@@ -364,11 +363,11 @@ function wasRemovedBySameChange(
  * Throws if too few voters respond. A ballot that cannot win would end only at the deadline, with
  * an unknown outcome.
  */
-function checkVoters(layout: Layout, change: MemberChange, unresponsive: readonly string[]): void {
+function checkVoters(layout: Layout, change: MemberChange, unreachable: readonly string[]): void {
   const isRescue = change.kind === 'rescue';
   const voters = layout.voters.filter((id) => !isRescue || !change.lost.includes(id));
   const needed = isRescue ? voters.length : majority(voters.length);
-  const missing = voters.filter((id) => unresponsive.includes(id));
+  const missing = voters.filter((id) => unreachable.includes(id));
   if (voters.length - missing.length >= needed) return;
   const remedy = isRescue ? 'add them to --lost' : 'see `kvctl cluster rescue --help`';
   throw new KvError(

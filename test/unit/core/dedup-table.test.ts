@@ -221,7 +221,7 @@ function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
   return table;
 }
 
-const overflowAfter = (writers: number) =>
+const writerTableBytesAfter = (writers: number) =>
   new DedupTableReader(crowded(encodeDedupTable(FLOOR), writers)).encodedWriterTables.length;
 
 describe('a key with far more requests than its table holds', () => {
@@ -238,11 +238,11 @@ describe('a key with far more requests than its table holds', () => {
   });
 
   test('keeps little for writers whose requests have ended, and a bounded amount for many writers', () => {
-    expect(overflowAfter(1)).toBeLessThan(50);
-    expect(overflowAfter(1_000)).toBeLessThanOrEqual(16 * 1024);
+    expect(writerTableBytesAfter(1)).toBeLessThan(50);
+    expect(writerTableBytesAfter(1_000)).toBeLessThanOrEqual(16 * 1024);
   });
 
-  test('never takes an answered request for new, also if earlier releases drop the overflow', () => {
+  test('never takes an answered request for new, also if earlier releases drop the writer tables', () => {
     const step = fc.record({
       writer: fc.oneof(fc.nat(2), fc.nat(2_000)),
       ageMs: fc.oneof(fc.nat(300), fc.integer({ min: -3_000, max: MAX_RETRY_AGE_MS + 300 })),
