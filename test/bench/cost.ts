@@ -19,7 +19,7 @@ import { tell } from './speed/turns.js';
 
 /** A row that takes more instructions than this, relative to the other build, needs a reason. */
 const MAX_RATIO = 1.03;
-const FUNCTIONS_OF_DEARER_ROW = 10;
+const DEFAULT_LISTED_FUNCTIONS = 10;
 /** Each run has new processes, because two clusters of one build can differ by a tenth. */
 const CPU_RUNS = 5;
 const RELEASE_NOTES = 'cluster/docs/releases.md';
@@ -96,9 +96,9 @@ async function compareCounts(checkouts: readonly string[]): Promise<void> {
   ]);
   console.log(markdownTable(['Row', ...Object.values(COLUMNS)], lines));
   for (const { name, own, other } of results) {
-    const isDearer = other !== undefined && own.instructions > MAX_RATIO * other.instructions;
-    if (isDearer || flags.functions) console.log(`\n${listFunctions(name, own, other)}`);
-    if (!isDearer) continue;
+    const hasRegressed = other !== undefined && own.instructions > MAX_RATIO * other.instructions;
+    if (hasRegressed || flags.functions) console.log(`\n${listFunctions(name, own, other)}`);
+    if (!hasRegressed) continue;
     const isExplained = ownReleaseNotes().includes(`\`${name}\``);
     const advice = isExplained
       ? `${RELEASE_NOTES} says why.`
@@ -132,7 +132,7 @@ function listFunctions(name: string, own: Cost, other: Cost | undefined): string
   const { instructions: total } = other ?? own;
   const lines = [...costs]
     .sort(([, a], [, b]) => Math.abs(b) - Math.abs(a))
-    .slice(0, flags.functions ?? FUNCTIONS_OF_DEARER_ROW)
+    .slice(0, flags.functions ?? DEFAULT_LISTED_FUNCTIONS)
     .map(([owner, instructions]) => [
       formatCount(instructions),
       `${((100 * instructions) / total).toFixed(2)}%`,
@@ -149,7 +149,7 @@ function formatCell(own: number, other: number | undefined): string {
   return `${figure} (${own > other ? '+' : ''}${(100 * (own / other - 1)).toFixed(1)}%)`;
 }
 
-/** The notes of an earlier version excuse nothing. */
+/** Returns only this version's section, so that an earlier note cannot excuse a regression. */
 function ownReleaseNotes(): string {
   const { version } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
     version: string;

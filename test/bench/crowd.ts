@@ -51,8 +51,9 @@ console.log(`${readCount} reads meanwhile, p50 ${p50Ms.toFixed(1)} ms`);
 process.exit();
 
 /**
- * Begins them as fast as this one thread can. In a single turn that would take it longer than a
- * node waits for a handshake, and the SDKs would miss their deadlines through no fault of the node.
+ * Starts the connections as fast as this one thread can. Starting all in one event loop turn would
+ * take longer than a node waits for a handshake, so the SDKs would time out through no fault of the
+ * node.
  */
 async function connectAll(): Promise<void> {
   const options = { endpoints: node.endpoints, connectTimeoutMs: GIVE_UP_MS };

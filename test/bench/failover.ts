@@ -61,8 +61,9 @@ async function measure() {
   const cluster = await FaultyCluster.start(processes, build);
   const pauses: Pause[] = [];
   for (const group of PAUSE_GROUPS) {
-    const its = group.filter((row) => rows.includes(row));
-    if (its.length > 0) pauses.push(...(await measurePauses(cluster, its, faults, durationMs)));
+    const selected = group.filter((row) => rows.includes(row));
+    if (selected.length > 0)
+      pauses.push(...(await measurePauses(cluster, selected, faults, durationMs)));
   }
   const storms: Storm[] = [];
   for (const row of rows) {
@@ -93,7 +94,7 @@ const failedOf = (fault: Fault): number =>
 const etcdOf = (fault: Fault) => results.etcd.find((pause) => pause.fault === fault)?.longestMs;
 const share = (count: number, of: number): string => `${((100 * count) / of).toFixed(2)} %`;
 
-const longest = table(
+const maxLatencyTable = table(
   ['Maximum latency (ms)', ...faults],
   [
     ...pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.longestMs)),
@@ -101,11 +102,11 @@ const longest = table(
     ...(results.etcd.length > 0 ? [lineOf('etcd put (leader fails)', etcdOf)] : []),
   ],
 );
-const p99 = table(
+const p99Table = table(
   ['p99 after 1 s (ms)', ...faults],
   pauseRows.map((row) => lineOf(row, (fault) => pauseOf(row, fault)?.p99Ms, 1)),
 );
-const twice = table(
+const hedgeTable = table(
   ['Scenario', 'Requests', 'Failed', 'Hedged by the SDK', 'Hedged by nodes'],
   results.storms.map(({ row, requests, failed, hedgedBySdk, hedgedByNodes }) => [
     row,
@@ -115,6 +116,6 @@ const twice = table(
     share(hedgedByNodes, requests),
   ]),
 );
-console.log([...longest, ...p99, ...twice].join('\n\n'));
-if (flags.page && longest.length > 0)
-  await putInPage('failover', [machine, ...longest].join('\n\n'));
+console.log([...maxLatencyTable, ...p99Table, ...hedgeTable].join('\n\n'));
+if (flags.page && maxLatencyTable.length > 0)
+  await putInPage('failover', [machine, ...maxLatencyTable].join('\n\n'));

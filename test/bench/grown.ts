@@ -1,5 +1,5 @@
-// One node whose store is much larger than its memory, under mixed work at half of what it can do.
-// Needs the right to make a control group, which bounds the system's cache of the store too.
+// Runs one node whose store is much larger than its memory, under a mixed load at half its
+// capacity. Needs the right to create a control group, which also limits the page cache.
 
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
@@ -64,7 +64,7 @@ const flags = benchCommand('grown', 'Shows whether a node with a grown store lev
     every: number;
   }>();
 
-/** What the operations of one line of the table have seen. */
+/** The latencies and failures for one line of the table. */
 class Period {
   readonly latencies = { get: new Latencies(), put: new Latencies(), scan: new Latencies() };
   failed = 0;

@@ -1,7 +1,7 @@
 // Usage: npm run bench -- load [--help]
 //
-// Successes per second against offered load. Requests arrive at a fixed rate, whether or not earlier
-// ones have ended, as they do at a web server. A load of 1 is what waiting callers achieve.
+// Successes per second against offered load. Requests arrive at a fixed rate, whether or not
+// earlier ones have ended, as they do at a web server. A load of 1 is what waiting callers achieve.
 
 import { execFileSync } from 'node:child_process';
 import { availableParallelism } from 'node:os';
@@ -16,10 +16,12 @@ import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { QuorateCluster } from './speed/quorate.js';
 
-/** Prepares a run, whose name is in its keys. The result makes call number `n`. */
+/**
+ * Prepares a run, whose name is part of its keys. Returns a function that makes call number `n`.
+ */
 type Work = (kv: Kv<number>, run: string) => (n: number) => Promise<unknown>;
 
-interface Storm {
+interface LoadResult {
   /** Calls and successes per second. */
   readonly offered: number;
   readonly successes: number;
@@ -65,8 +67,8 @@ const CALLERS = 256;
 /** A collapse begins when the first timeouts pass, so successes count only from then on. */
 const LEAD_MS = DEFAULT_TIMEOUT_MS;
 const CAPACITY_MS = 1_500;
-/** The warm-up ends when so many runs in a row have not raised the rate by a tenth. */
-const LEVEL_RUNS = 3;
+/** The warm-up ends when this many runs in a row have not raised the rate by a tenth. */
+const FLAT_RUNS = 3;
 
 const options = benchCommand('load', 'Successes per second against offered load.')
   .addOption(
@@ -108,25 +110,29 @@ const series: Series[] = [];
 for (const name of options.works) {
   const work = WORKS[name] as Work;
   const capacity = await capacityOf(work);
-  const storms: Storm[] = [];
+  const results: LoadResult[] = [];
   for (const load of options.loads) {
-    const storm = await offer(callOf(work), load * capacity, options.seconds * 1_000);
-    console.error(name, load, ...Object.entries(storm).map(([what, n]) => `${what} ${whole(n)}`));
-    storms.push(storm);
+    const result = await offer(callOf(work), load * capacity, options.seconds * 1_000);
+    console.error(
+      name,
+      load,
+      ...Object.entries(result).map(([what, n]) => `${what} ${formatRounded(n)}`),
+    );
+    results.push(result);
   }
   // Waiting callers leave pauses, so the best rate is often above theirs.
-  const rates = storms.map(({ successes }) => successes);
+  const rates = results.map(({ successes }) => successes);
   const best = Math.max(...rates);
   lines.push([
     name,
-    ...rates.map(whole),
+    ...rates.map(formatRounded),
     (Math.min(...rates.slice(rates.indexOf(best))) / best).toFixed(2),
-    whole(Math.max(...storms.map(({ offered }) => offered))),
-    whole(Math.max(...storms.map(({ cpu }) => cpu))),
-    whole(storms.reduce((sum, { unknown }) => sum + unknown, 0)),
-    (Math.max(...storms.map(({ drainMs }) => drainMs)) / 1_000).toFixed(1),
+    formatRounded(Math.max(...results.map(({ offered }) => offered))),
+    formatRounded(Math.max(...results.map(({ cpu }) => cpu))),
+    formatRounded(results.reduce((sum, { unknown }) => sum + unknown, 0)),
+    (Math.max(...results.map(({ drainMs }) => drainMs)) / 1_000).toFixed(1),
   ]);
-  const points = storms.map(
+  const points = results.map(
     ({ offered, successes }) => [offered / best, successes / best] as const,
   );
   series.push({ label: name, points });
@@ -154,7 +160,7 @@ if (options.page) {
 await Promise.all(kvs.map((kv) => kv.close()));
 await cluster.stop();
 
-function whole(n: number): string {
+function formatRounded(n: number): string {
   return Math.round(n).toLocaleString('en');
 }
 
@@ -177,9 +183,9 @@ function callOf(work: Work): () => Promise<unknown> {
 /** Code is slow until it is compiled, so the best run counts. */
 async function capacityOf(work: Work): Promise<number> {
   let best = 0;
-  for (let level = 0; level < LEVEL_RUNS; level++) {
+  for (let flatRuns = 0; flatRuns < FLAT_RUNS; flatRuns++) {
     const rate = await rateOf(callOf(work));
-    if (rate > 1.1 * best) level = -1;
+    if (rate > 1.1 * best) flatRuns = -1;
     best = Math.max(best, rate);
   }
   return best;
@@ -200,7 +206,7 @@ async function offer(
   call: () => Promise<unknown>,
   perSecond: number,
   measuredMs: number,
-): Promise<Storm> {
+): Promise<LoadResult> {
   const stormMs = LEAD_MS + measuredMs;
   const startMs = performance.now();
   const cpuBefore = process.cpuUsage();

@@ -65,7 +65,10 @@ async function compete(kvs: readonly Pick<Kv<unknown>, 'lock'>[], forMs: number)
   );
 }
 
-/** A turn of a lock needs two writes in a row, so half of this rate is its upper bound. */
+/**
+ * Acquiring and releasing a lock needs two writes in a row, so half of this rate is its upper
+ * bound.
+ */
 async function lonePuts(): Promise<number> {
   let count = 0;
   for (const untilMs = performance.now() + 1_000; performance.now() < untilMs; count++) {

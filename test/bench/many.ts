@@ -14,7 +14,7 @@ import { QuorateCluster } from './speed/quorate.js';
 import { FEW_KEYS, VALUE_BYTES } from './speed/rows.js';
 
 const CALLERS = 8;
-const TURN_MS = 10_000;
+const PERIOD_MS = 10_000;
 
 const { folder, size } = benchCommand('many', 'Runs many nodes, and removes one under load.')
   .option('--size <n>', 'how many nodes', positive, 30)
@@ -29,30 +29,30 @@ await putAll({ keys: FEW_KEYS, valueBytes: VALUE_BYTES }, 0, (key, value) =>
   patient.put(key, value),
 );
 
-await sleep(TURN_MS);
+await sleep(PERIOD_MS);
 const before = await cpuOf(pids);
-await sleep(TURN_MS);
-const percent = ((await cpuOf(pids)) - before) / size / (TURN_MS / 100_000);
+await sleep(PERIOD_MS);
+const percent = ((await cpuOf(pids)) - before) / size / (PERIOD_MS / 100_000);
 const bytes = Math.max(...(await Promise.all(pids.map(anonBytesOf))));
 console.log(`idle: ${percent.toFixed(1)} % of a core for each node, at most ${formatBytes(bytes)}`);
 
-await turn('before');
+await measureLoad('before');
 const beganMs = performance.now();
 const state = { isOver: false };
-const changing = new ChangeClient({ endpoints, timeoutMs: TURN_MS, identity: undefined })
+const changing = new ChangeClient({ endpoints, timeoutMs: PERIOD_MS, identity: undefined })
   .execute({ kind: 'remove', id: `n${size}`, absent: [] })
   .then(() => console.log(`removed after ${formatDuration(performance.now() - beganMs)}`))
   .finally(() => (state.isOver = true));
-while (!state.isOver) await turn('during');
+while (!state.isOver) await measureLoad('during');
 await changing;
-await turn('after');
+await measureLoad('after');
 console.log(`${formatCount(await patient.count(''))} of ${formatCount(FEW_KEYS)} keys are there`);
 process.exit();
 
-async function turn(name: string): Promise<void> {
+async function measureLoad(name: string): Promise<void> {
   const { operations, durationMs, errors, firstError, p99Ms } = await runCallers(
     CALLERS,
-    TURN_MS,
+    PERIOD_MS,
     () => {
       const key = keyOf(below(FEW_KEYS));
       return below(2) === 0 ? kv.put(key, someValue(VALUE_BYTES)) : kv.get(key).then(mustExist);

@@ -1,5 +1,6 @@
-// Whether more nodes do more. Each node gets the same small share of a core, as if it had a slow
-// machine of its own, and callers and keys grow with the nodes. tools.md has the method.
+// Measures whether throughput grows with the number of nodes. Each node gets the same small share
+// of a core, as if it had a slow machine of its own, and callers and keys grow with the nodes. The
+// clusters that are compared take turns. tools.md has the method.
 
 import { Option } from 'commander';
 import { formatCount } from '../../cli/output/format.js';
@@ -15,7 +16,7 @@ import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
 import { tell } from './speed/turns.js';
 
-/** What one turn took. Times are in seconds. */
+/** The totals of one timed run of one cluster. Times are in seconds. */
 interface Turn {
   readonly operations: number;
   readonly errors: number;
@@ -119,7 +120,7 @@ async function measure(size: number): Promise<void> {
   await Promise.all(entrants.map((entrant) => entrant.stop()));
 }
 
-/** The first is compared with the others. */
+/** The first entrant is the one that is compared with the others. */
 async function startEntrants(size: number): Promise<Entrant[]> {
   const keyGroups = flags.defaultPlacement !== true;
   const plain = { size, keysPerNode: flags.keys };
@@ -148,7 +149,7 @@ interface Lane {
   readonly turns: Turn[];
 }
 
-/** A machine that is slow for a while slows all entrants alike. */
+/** The entrants take turns, so that a machine that is slow for a while slows all alike. */
 async function byTurns(workload: Workload, entrants: readonly Entrant[]): Promise<Lane[]> {
   const lanes: Lane[] = [];
   for (const entrant of entrants) lanes.push({ load: await warmUp(entrant, workload), turns: [] });

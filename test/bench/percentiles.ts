@@ -1,4 +1,4 @@
-/** The number that this share of all lies below. */
+/** Returns the value below which this share of the numbers lies. */
 export function percentile(numbers: readonly number[], share: number): number {
   const at = Math.min(Math.floor(numbers.length * share), numbers.length - 1);
   return numbers.toSorted((a, b) => a - b)[at] ?? Number.NaN;

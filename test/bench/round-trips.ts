@@ -1,4 +1,5 @@
-// The latency of one uncontended caller when zones are 80 ms apart. The caller is in the first zone.
+// The latency of one uncontended caller when zones are 80 ms apart. The caller is in the first
+// zone.
 // Progress goes to standard error, the table to standard output.
 
 import { Option } from 'commander';

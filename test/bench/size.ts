@@ -1,5 +1,5 @@
-// What many keys cost: puts and gets in alternating runs with a cluster of 10,000 keys, the memory of a node,
-// and how soon a node serves again.
+// What many keys cost: puts and gets in alternating runs with a cluster of 10,000 keys, the memory
+// of a node, and how soon a node serves again.
 
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -62,7 +62,7 @@ async function measure(): Promise<void> {
   for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
     const seconds: string[] = [];
     for (let round = 0; round < pace.rounds; round++) {
-      // Puts leave a log that the start must replay. Each node is restarted in its turn.
+      // Puts leave a log that the start must replay. The nodes are restarted one by one.
       await large.store.run(PUT, large.data, pace.turnMs);
       seconds.push(((await cluster.restart(round % 3, signal)) / 1_000).toFixed(2));
       await untilQuiet(cluster.pids);

@@ -1,4 +1,4 @@
-// Three nodes in alternating runs with three of etcd, and with Redis. tools.md has the method.
+// Measures three nodes in alternating runs with etcd and Redis. tools.md has the method.
 // Progress goes to standard error, the table to standard output.
 
 import { randomUUID } from 'node:crypto';
@@ -87,13 +87,17 @@ try {
   process.exitCode = 1;
 }
 for (const table of ['speed', 'transactions'] as const) {
-  const its = results.filter(({ row }) => tableOf(row) === table);
-  if (its.length === 0) continue;
+  const tableResults = results.filter(({ row }) => tableOf(row) === table);
+  if (tableResults.length === 0) continue;
   const nodes = flags.nodes === 3 ? '' : `--nodes ${flags.nodes} `;
-  const text = `${machine} \`${nodes}--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(its)}`;
+  const text = `${machine} \`${nodes}--rounds ${flags.rounds} --seconds ${flags.seconds}\`.\n\n${resultsText(tableResults)}`;
   console.log(`${text}\n`);
   if (flags.page)
-    await putInPage(table, text, table === 'speed' ? resultsChart(its, 'etcd') : undefined);
+    await putInPage(
+      table,
+      text,
+      table === 'speed' ? resultsChart(tableResults, 'etcd') : undefined,
+    );
 }
 process.exit();
 
@@ -106,15 +110,15 @@ function interrupted(): Promise<never> {
 }
 
 async function measure(): Promise<void> {
-  for (const stage of createRowGroups(flags.keys)) {
-    const rows = stage.rows.filter(({ name }) => flags.rows.includes(name));
+  for (const group of createRowGroups(flags.keys)) {
+    const rows = group.rows.filter(({ name }) => flags.rows.includes(name));
     if (rows.length === 0) continue;
-    const data = { keys: stage.keys, valueBytes: stage.valueBytes, isJson: stage.isJson === true };
+    const data = { keys: group.keys, valueBytes: group.valueBytes, isJson: group.isJson === true };
     const delayMs = rows[0]?.syncDelayMs;
     const disk =
       delayMs === undefined ? {} : { script: slowSyncsScript(processes.folder, delayMs) };
     const stores = await (checkout === undefined
-      ? startFilled(data, disk, stage)
+      ? startFilled(data, disk, group)
       : startCopies(data, disk, checkout));
     const entrants = stores.map((store) => ({ store, data }));
     for (const row of rows) {

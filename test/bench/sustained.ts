@@ -15,7 +15,7 @@ import { fill, tell } from './speed/turns.js';
 
 const TTL_MS = 10_000;
 /** A key is deleted this many operations after it was put. */
-const LIFE = 80_000;
+const DELETE_AFTER_OPERATIONS = 80_000;
 const PARTS = 10;
 
 const flags = benchCommand('sustained', 'Measures the write rate that three nodes can keep up.')
@@ -43,8 +43,10 @@ async function measure(): Promise<void> {
     console.log(`${part} of ${PARTS}: ${formatCount(rate)} ops/s, ${seen.errors} failed`);
     if (seen.firstError !== undefined) tell(seen.firstError);
   }
-  const late = rates.slice(PARTS / 2);
-  console.log(`Sustained in the second half: ${formatCount(sum(late) / late.length)} ops/s`);
+  const secondHalf = rates.slice(PARTS / 2);
+  console.log(
+    `Sustained in the second half: ${formatCount(sum(secondHalf) / secondHalf.length)} ops/s`,
+  );
 }
 
 /** Of eight operations, five overwrite, one puts a key that expires, one a new key, one deletes. */
@@ -54,6 +56,6 @@ function operate(): Promise<unknown> {
   const value = someValue(VALUE_BYTES);
   if (number % 8 === 0) return kv.put(`expiring/${keyOf(number)}`, value, { ttlMs: TTL_MS });
   if (number % 8 === 1) return kv.put(`passing/${keyOf(number)}`, value);
-  if (number % 8 === 2) return kv.delete(`passing/${keyOf(number - 1 - LIFE)}`);
+  if (number % 8 === 2) return kv.delete(`passing/${keyOf(number - 1 - DELETE_AFTER_OPERATIONS)}`);
   return kv.put(keyOf(below(flags.keys)), value);
 }

@@ -94,7 +94,7 @@ async function latency(): Promise<void> {
   for (const end of ends) end();
 }
 
-/** Resolves with how often `act` was done. */
+/** Calls `act` from `atOnce` loops for `forMs`, and returns the number of calls. */
 async function repeat(
   forMs: number,
   atOnce: number,
@@ -189,11 +189,13 @@ function usage(): { readonly cpuMs: number; readonly megabytes: number }[] {
   });
 }
 
-/** A watcher has a write when it has got that, or a later one of the same key. */
+/**
+ * Measures 1,000 watchers. A write counts as delivered once it, or a later one of its key, arrives.
+ */
 async function crowd(to: 'new keys' | 'one key'): Promise<void> {
   const before = usage();
   const sentMs: number[] = [];
-  /** For each write: until the last watcher had it. */
+  /** For each write, the time until the last watcher had it. */
   const tookMs: number[] = [];
   let deliveries = 0;
   const listener =
@@ -225,7 +227,7 @@ async function crowd(to: 'new keys' | 'one key'): Promise<void> {
   );
   await allHaveAll();
   for (const end of ends) end();
-  // The first puts share the nodes with the cancelling of the watches.
+  // The first puts share the nodes with the canceling of the watches.
   await paced(500, (i) => put('after/', i));
   const alone = await paced(durationMs / 2, (i) => put('alone/', i));
   say(`1,000 watchers, 100 changes per second to ${to}: ${percentiles(tookMs.slice(first))}`);

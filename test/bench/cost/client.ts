@@ -1,4 +1,4 @@
-// The SDK of one build in cpu-time.ts. Each message asks for a number of operations.
+// Runs the SDK of one build for cpu-time.ts. Each message asks for a number of operations.
 
 import type * as Sdk from '../../../src/index.js';
 import { loadModule } from '../../released/releases.js';

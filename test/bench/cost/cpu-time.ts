@@ -31,15 +31,16 @@ export async function measureCpu(
 ): Promise<number[]> {
   const { warmUp, measured } = COST_ROWS[name] as Size;
   // Short turns would leave the callers of a busy row little time to run all at once.
-  const turn = Math.max(Math.ceil(measured / 10), 4 * findRow(name).row.inFlight);
-  const warmUpTurns = Math.ceil((WARM_UP_FACTOR * warmUp) / turn);
-  const size = { warmUp: warmUpTurns * turn, measured: TURNS * turn };
+  const operationsPerTurn = Math.max(Math.ceil(measured / 10), 4 * findRow(name).row.inFlight);
+  const warmUpTurns = Math.ceil((WARM_UP_FACTOR * warmUp) / operationsPerTurn);
+  const size = { warmUp: warmUpTurns * operationsPerTurn, measured: TURNS * operationsPerTurn };
   const builds = await Promise.all(
     checkouts.map((checkout) => start(processes, { checkout, name, size })),
   );
   const alternate = async (turns: number): Promise<void> => {
     for (let round = 0; round < turns; round++)
-      for (const build of round % 2 === 0 ? builds : builds.toReversed()) await build.run(turn);
+      for (const build of round % 2 === 0 ? builds : builds.toReversed())
+        await build.run(operationsPerTurn);
   };
   await alternate(warmUpTurns);
   await untilQuiet(processes.pids);

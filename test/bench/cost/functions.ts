@@ -1,5 +1,6 @@
-// Reads a dump of callgrind (https://valgrind.org/docs/manual/cl-format.html). Callgrind names native
-// functions. It knows JavaScript only by its address, which V8's map of generated code resolves.
+// Reads a dump of callgrind (https://valgrind.org/docs/manual/cl-format.html). Callgrind names
+// native functions. It knows JavaScript only by its address, which V8's map of generated code
+// resolves.
 
 interface Code {
   readonly start: number;

@@ -1,5 +1,6 @@
 // The program that replay.ts starts: three nodes and the SDK of one build, which run one row.
-// Its argument is a `Replay` in JSON, and it prints `Counts` in JSON. The data goes to the working folder.
+// Its argument is a `Replay` in JSON, and it prints `Counts` in JSON. The data goes to the working
+// folder.
 
 import crypto from 'node:crypto';
 import { writeSync } from 'node:fs';
@@ -51,6 +52,7 @@ await run(findRow(name).row.inFlight);
 writeSync(1, JSON.stringify(await count(() => run(size.measured))));
 command('exit');
 
+/** replay.c intercepts `getpriority`, and treats these process ids as commands. */
 function command(word: (typeof COMMANDS)[number]): number {
   return getPriority(FIRST_COMMAND + COMMANDS.indexOf(word));
 }

@@ -10,7 +10,7 @@ export const FAULTS = ['none', 'killed', 'frozen', 'cut', 'disk', 'slowed'] as c
 export type Fault = (typeof FAULTS)[number];
 export const SLOWED_BY_MS = 200;
 
-/** Three nodes, and what can be done to them. */
+/** Three nodes, with methods that inject faults. */
 export class FaultyCluster {
   readonly #admins: readonly UnaryClient[];
 
@@ -51,7 +51,7 @@ export class FaultyCluster {
         signal('SIGUSR2');
         return () => signal('SIGUSR2');
       case 'cut': {
-        // Clients still reach it. If they did not, it would look the same as a frozen node.
+        // Clients still reach the node. Otherwise it would look the same as a frozen node.
         const others = NODES.filter((at) => at !== victim).map((at) => `n${at + 1}`);
         return this.inject([victim], { dropTo: others, dropFrom: others });
       }
@@ -68,7 +68,7 @@ export class FaultyCluster {
     return () => set(NO_FAULT_SETTINGS);
   }
 
-  /** How often the nodes have asked one more replica. */
+  /** How many calls the nodes have hedged. */
   async hedges(): Promise<number> {
     const states = await Promise.all(this.#admins.map((admin) => admin.status()));
     return states.reduce((sum, { load }) => sum + (load?.hedges ?? 0), 0);

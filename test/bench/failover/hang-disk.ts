@@ -1,7 +1,7 @@
 // Loaded into a node with --import. SIGUSR2 makes its disk hang, and the next one ends that.
 //
-// LevelDB works in the thread pool of Node.js. A hung disk blocks these threads, and so does opening
-// a named pipe that has no writer. The event loop and the sockets go on.
+// LevelDB works in the thread pool of Node.js. A hung disk blocks these threads, and so does
+// opening a named pipe that has no writer. The event loop and the sockets go on.
 import { closeSync, open, openSync } from 'node:fs';
 
 const MORE_THAN_THREADS = 64;

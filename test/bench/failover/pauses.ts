@@ -1,3 +1,5 @@
+// Measures the longest pause that each kind of request sees while one node fails.
+
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connect, json, type Kv } from '../../../src/index.js';
@@ -13,30 +15,37 @@ import { NODES, type Fault, type FaultyCluster } from './faulty-cluster.js';
 const TIMEOUT_MS = 30_000;
 const BETWEEN_CALLS_MS = 10;
 /** Plain reads go to a node by their key. With so many keys, each victim coordinates some. */
-const KEYS = 30;
-/** The p99 counts from this time after a fault began. */
+const KEY_COUNT = 30;
+/** The p99 includes only calls that began at least this long after the fault. */
 const SETTLED_MS = 1_000;
-/** Before each fault. A watch needs that long until another node could continue it. */
+/** The pause before each fault. A watch needs that long until another node could continue it. */
 const REST_MS = 2_500;
 
 type Call = (i: number) => Promise<unknown>;
 
-/** Each is repeated by one caller, who has a connection of its own. */
-const STEADY = {
-  put: (kv) => (i) => kv.put(`put/${i % KEYS}`, i),
-  get: (kv) => (i) => kv.get(`put/${i % KEYS}`),
+/** Calls that are repeated throughout, each by one caller with its own connection. */
+const STEADY_CALLS = {
+  put: (kv) => (i) => kv.put(`put/${i % KEY_COUNT}`, i),
+  get: (kv) => (i) => kv.get(`put/${i % KEY_COUNT}`),
   scan: (kv) => async (i) => {
-    for await (const entry of kv.scan({ gte: `put/${i % KEYS}`, lt: 'put0', limit: 10 }))
+    for await (const entry of kv.scan({ gte: `put/${i % KEY_COUNT}`, lt: 'put0', limit: 10 }))
       void entry;
   },
-  linearizable: (kv) => (i) => kv.put(`linear/${i % KEYS}`, i, { consistency: 'LINEARIZABLE' }),
+  linearizable: (kv) => (i) =>
+    kv.put(`linear/${i % KEY_COUNT}`, i, { consistency: 'LINEARIZABLE' }),
   transaction: (kv) => (i) =>
-    kv.atomic([`from/${i % KEYS}`, `to/${i % KEYS}`], ([from = 0, to = 0]) => [from - 1, to + 1]),
+    kv.atomic([`from/${i % KEY_COUNT}`, `to/${i % KEY_COUNT}`], ([from = 0, to = 0]) => [
+      from - 1,
+      to + 1,
+    ]),
   watch: putAndWatch,
 } satisfies Record<string, (kv: Kv<number>) => Call>;
 
-/** Each is done once, at the end of a fault. The victim is the first of the endpoints. */
-const FIRST = {
+/**
+ * First requests of new clients, made once at the end of a fault. The victim is their first
+ * endpoint.
+ */
+const FIRST_CALLS = {
   async connect(endpoints) {
     const kv = await connect({ endpoints, timeoutMs: TIMEOUT_MS });
     await kv.get('put/0').finally(() => void kv.close());
@@ -46,7 +55,7 @@ const FIRST = {
 
 /** Each group meets the faults separately, so that the load of one does not slow the other. */
 export const PAUSE_GROUPS = [
-  [...Object.keys(STEADY), ...Object.keys(FIRST)],
+  [...Object.keys(STEADY_CALLS), ...Object.keys(FIRST_CALLS)],
   [BUSY_WRITERS_ROW, ...Object.keys(BUSY_READERS)],
 ];
 
@@ -60,7 +69,7 @@ export interface Pause {
   readonly failed: number;
 }
 
-interface Timed {
+interface TimedCall {
   readonly row: string;
   readonly beganMs: number;
   readonly endedMs: number;
@@ -87,7 +96,7 @@ function numbers(kv: Kv<Uint8Array>): Kv<number> {
   return kv.withCodec(json<number>()).with({ timeoutMs: TIMEOUT_MS });
 }
 
-async function timed(row: string, call: () => Promise<unknown>): Promise<Timed> {
+async function timed(row: string, call: () => Promise<unknown>): Promise<TimedCall> {
   const beganMs = performance.now();
   let hasFailed = false;
   await call().catch((error: unknown) => {
@@ -98,8 +107,8 @@ async function timed(row: string, call: () => Promise<unknown>): Promise<Timed> 
 }
 
 /**
- * The callers keep their connections through all faults. So one that stays with a node, as a watch
- * does, meets each fault there.
+ * The callers keep their connections through all faults. So a caller that stays with one node, as a
+ * watch does, meets each fault on that node.
  */
 export async function measurePauses(
   cluster: FaultyCluster,
@@ -109,16 +118,16 @@ export async function measurePauses(
 ): Promise<Pause[]> {
   const { endpoints } = cluster.cluster;
   const writer = numbers(cluster.cluster.kv);
-  for (let i = 0; i < KEYS; i++) await writer.put(`put/${i}`, i);
+  for (let i = 0; i < KEY_COUNT; i++) await writer.put(`put/${i}`, i);
 
-  const calls: Timed[] = [];
+  const calls: TimedCall[] = [];
   const ending = new AbortController();
   const endingWrites = new AbortController();
   const isBusy = rows.some((row) => row === BUSY_WRITERS_ROW || row in BUSY_READERS);
   const writing = (isBusy ? busyWriters(writer) : []).map(async (write) => {
     while (!endingWrites.signal.aborted) calls.push(await timed(BUSY_WRITERS_ROW, write));
   });
-  const callers = Object.entries({ ...STEADY, ...BUSY_READERS })
+  const callers = Object.entries({ ...STEADY_CALLS, ...BUSY_READERS })
     .filter(([row]) => rows.includes(row))
     .map(async ([row, callOf]) => {
       const kv = await cluster.cluster.connect();
@@ -130,7 +139,7 @@ export async function measurePauses(
       await kv.close();
     });
 
-  const trials: { fault: Fault; fromMs: number; toMs: number; firsts: Timed[] }[] = [];
+  const trials: { fault: Fault; fromMs: number; toMs: number; firstCalls: TimedCall[] }[] = [];
   for (const fault of faults) {
     for (const victim of fault === 'none' ? [0] : NODES) {
       await sleep(REST_MS);
@@ -138,14 +147,14 @@ export async function measurePauses(
       const fromMs = performance.now();
       const end = await cluster.begin(fault, victim);
       await sleep(faultMs);
-      // Starting kvctl takes the cores from the steady callers, so their time is over by then.
+      // Starting kvctl takes CPU from the steady callers, so their measurement ends before that.
       const toMs = performance.now();
       const inOrder = [...endpoints.slice(victim), ...endpoints.slice(0, victim)];
-      const firsts: Timed[] = [];
-      for (const [row, call] of Object.entries(FIRST)) {
-        if (rows.includes(row)) firsts.push(await timed(row, () => call(inOrder)));
+      const firstCalls: TimedCall[] = [];
+      for (const [row, call] of Object.entries(FIRST_CALLS)) {
+        if (rows.includes(row)) firstCalls.push(await timed(row, () => call(inOrder)));
       }
-      trials.push({ fault, fromMs, toMs, firsts });
+      trials.push({ fault, fromMs, toMs, firstCalls });
       await end();
     }
   }
@@ -157,16 +166,16 @@ export async function measurePauses(
 
   return faults.flatMap((fault) => {
     const own = trials.filter((trial) => trial.fault === fault);
-    const during = (afterMs: number): Timed[] =>
-      own.flatMap(({ fromMs, toMs, firsts }) => [
+    const during = (afterMs: number): TimedCall[] =>
+      own.flatMap(({ fromMs, toMs, firstCalls }) => [
         ...calls.filter(
           (call) =>
             call.beganMs < toMs && (afterMs > 0 ? call.beganMs : call.endedMs) >= fromMs + afterMs,
         ),
-        ...firsts,
+        ...firstCalls,
       ]);
     return rows.map((row) => {
-      const timesOf = (all: Timed[]) =>
+      const timesOf = (all: TimedCall[]) =>
         all.filter((call) => call.row === row).map(({ beganMs, endedMs }) => endedMs - beganMs);
       return {
         row,
@@ -184,7 +193,9 @@ export interface EtcdPause {
   readonly longestMs: number;
 }
 
-/** The longest put while the leader fails. The client knows only the others, which is its best case. */
+/**
+ * The longest put while the leader fails. The client knows only the others, which is its best case.
+ */
 export async function measureEtcd(processes: Processes): Promise<EtcdPause[]> {
   const etcd = await EtcdCluster.start(processes);
   const pauses: EtcdPause[] = [];

@@ -16,12 +16,12 @@ export interface Load {
   stop(): Promise<unknown>;
 }
 
-/** One cluster, or several equal ones that are measured as one. */
+/** One side of a comparison: a cluster, or several equal clusters that are measured together. */
 export class Entrant {
   private constructor(
     private readonly name: string,
     private readonly clusters: readonly QuorateCluster[],
-    /** Of each cluster. */
+    /** What each cluster holds. */
     private readonly data: Data,
   ) {}
 

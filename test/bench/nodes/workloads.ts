@@ -13,7 +13,7 @@ import type { Data, Task } from '../speed/task.js';
 interface Client {
   readonly kv: Kv<Uint8Array>;
   readonly data: Data;
-  /** Of the whole cluster. */
+  /** The number of callers for the whole cluster. */
   readonly callers: number;
 }
 
@@ -24,11 +24,11 @@ export interface OpenWorkload {
 
 export interface Workload {
   readonly title: string;
-  /** For each node. */
+  /** Callers per node. */
   readonly callers: number;
-  /** For each node. Default: one for the cluster. */
+  /** Connections per node. Default: one for the cluster. */
   readonly connections?: number;
-  /** Is not measured. */
+  /** Prepares the workload. This time is not measured. */
   open(client: Client): OpenWorkload | Promise<OpenWorkload>;
 }
 

@@ -6,7 +6,9 @@ import type { Processes } from '../speed/processes.js';
 import { QuorateCluster } from '../speed/quorate.js';
 import type { Workload } from './workload.js';
 
-/** Chains of a full and up to four incremental backups. The check restores the last to a new node. */
+/**
+ * Chains of a full and up to four incremental backups. The check restores the last to a new node.
+ */
 export function backups(processes: Processes, cluster: QuorateCluster): Workload<'backup'> {
   const folder = join(cluster.folder, 'backups');
   const backup = () =>

@@ -20,7 +20,7 @@ export class Deliveries {
     }
   }
 
-  /** False if it has arrived before, was refused, or was never sent. */
+  /** Returns false if the id has arrived before, was refused, or was never sent. */
   receive(id: number): boolean {
     return this.#awaited.delete(id) || this.#unknown.delete(id);
   }

@@ -9,7 +9,9 @@ const FILLER = randomBytes(3 * 2 ** 20).toString('base64');
 /** The serial number of a put, which determines its value. Undefined stands for no value. */
 type Serial = number | undefined;
 
-/** Writes the keys of a prefix, and knows what each may hold. Calls for one key must not overlap. */
+/**
+ * Writes the keys of a prefix, and knows what each may hold. Calls for one key must not overlap.
+ */
 export class Ledger {
   readonly #acknowledged = new Map<string, number>();
   /** The writes with an unknown outcome, which may take effect after a later one. */

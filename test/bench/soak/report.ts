@@ -42,8 +42,8 @@ export function chartOf({ settings, samples }: Run): string {
     { label: 'disk (MiB)', series: ofNodes('diskMiB') },
     { label: 'p99 latency (ms)', series: latencies },
   ];
-  const marks = samples.flatMap(({ restarts }) => restarts);
-  return lineChart(TITLE, 'minutes (dashed lines: restarts of n3)', panels, marks);
+  const restartMinutes = samples.flatMap(({ restarts }) => restarts);
+  return lineChart(TITLE, 'minutes (dashed lines: restarts of n3)', panels, restartMinutes);
 }
 
 export function summaryOf({ settings, samples, problems }: Run): string {

@@ -68,7 +68,7 @@ export async function soak(
     return meter.time(kind, operations[kind], dueMs);
   };
   const limit = { operations: Infinity, durationMs };
-  // A short run has shorter periods, so that it does everything too.
+  // A short run has shorter periods, so that it still includes every kind of operation.
   await Promise.all([
     runOpenLoop(operate, settings.rate, MAX_IN_FLIGHT, limit).then(sample),
     repeat(sample, Math.min(MINUTE_MS, durationMs / 8), durationMs),
@@ -96,8 +96,8 @@ async function repeat(
   durationMs: number,
 ): Promise<void> {
   const startMs = performance.now();
-  for (let turn = 1; turn * periodMs < durationMs; turn++) {
-    const waitMs = startMs + turn * periodMs - performance.now();
+  for (let period = 1; period * periodMs < durationMs; period++) {
+    const waitMs = startMs + period * periodMs - performance.now();
     if (waitMs >= 0) await sleep(waitMs).then(task);
   }
 }

@@ -44,7 +44,9 @@ export interface Sample {
 export interface Run {
   readonly settings: Settings;
   readonly samples: readonly Sample[];
-  /** The first problem of each operation or check that had one. Undefined if the run has not ended. */
+  /**
+   * The first problem of each operation or check that had one. Undefined if the run has not ended.
+   */
   readonly problems: readonly string[] | undefined;
 }
 

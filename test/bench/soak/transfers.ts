@@ -10,7 +10,7 @@ const BALANCE = 1_000;
 export async function transfers(kv: Kv<string>): Promise<Workload<'transfer'>> {
   const accounts = kv.namespace('account/').withCodec(json<number>());
   await accounts.putMany(Array.from({ length: ACCOUNTS }, (_, at) => [`${at}`, BALANCE] as const));
-  // An account's balance becomes NaN if one of its transfers has an unknown outcome.
+  // An account's expected balance becomes NaN if one of its transfers has an unknown outcome.
   const expected = new Float64Array(ACCOUNTS).fill(BALANCE);
   const record = (from: number, to: number, amount: number): void => {
     expected[from] = (expected[from] as number) - amount;

@@ -9,7 +9,7 @@ import type { Workload } from './workload.js';
 const PREFIXES = ['key/00', 'churn/key/0', 'ttl/key/0', 'account/', 'order/'];
 const SHORT_WATCH_MS = 500;
 
-/** Watches of the other workloads' keys, so check those first. */
+/** Watches the keys of the other workloads. Their checks must run first, to end their writes. */
 export async function watches(
   kv: Kv<string>,
   connect: () => Promise<Kv<unknown>>,

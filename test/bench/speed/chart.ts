@@ -3,8 +3,8 @@
 
 const WIDTH = 760;
 const TOP = 48;
-/** Okabe and Ito's colours, which colour-blind readers can tell apart. */
-const COLOURS = ['#0a84c8', '#d55e00', '#009e73', '#cc79a7', '#e69f00', '#56b4e9', '#8c8c8c'];
+/** Okabe and Ito's colors, which color-blind readers can tell apart. */
+const COLORS = ['#0a84c8', '#d55e00', '#009e73', '#cc79a7', '#e69f00', '#56b4e9', '#8c8c8c'];
 const STYLE = `
 svg { font: 13px system-ui, sans-serif; --paper: #fff; --ink: #1f2328; --faint: #59636e; --grid: #d8dee4 }
 @media (prefers-color-scheme: dark) { svg { --paper: #0d1117; --ink: #e6edf3; --faint: #9198a1; --grid: #30363d } }
@@ -35,7 +35,7 @@ interface Panel {
   readonly series: readonly Series[];
 }
 
-/** Bars that begin at 1, on a logarithmic scale: half is as long as twice. */
+/** Bars that begin at 1, on a logarithmic scale, so the ratios 1/2 and 2 are equally long. */
 export function ratioChart(title: string, bars: readonly Bar[]): string {
   const [left, right, step] = [400, WIDTH - 50, 24];
   const powers = bars.map(({ ratio }) => Math.log2(Math.max(ratio, 1 / 64)));
@@ -53,12 +53,17 @@ export function ratioChart(title: string, bars: readonly Bar[]): string {
     ),
   ]);
   const marks = bars.flatMap(({ label, note, ratio }, at) => {
-    const [y, end, isWon] = [TOP + (at + 0.5) * step, x(powers[at] ?? 0), ratio >= 1];
+    const [y, end, isFaster] = [TOP + (at + 0.5) * step, x(powers[at] ?? 0), ratio >= 1];
     return [
       text(16, y, label, 'start'),
       text(left - 44, y, note, 'end', 'faint'),
-      stroke(`${point(x(0), y)} ${point(end, y)}`, isWon ? 0 : 1, 14),
-      text(end + (isWon ? 6 : -6), y, ratio.toFixed(ratio < 2 ? 2 : 1), isWon ? 'start' : 'end'),
+      stroke(`${point(x(0), y)} ${point(end, y)}`, isFaster ? 0 : 1, 14),
+      text(
+        end + (isFaster ? 6 : -6),
+        y,
+        ratio.toFixed(ratio < 2 ? 2 : 1),
+        isFaster ? 'start' : 'end',
+      ),
     ];
   });
   return svg(title, bottom + 34, [...grid, ...marks]);
@@ -66,7 +71,7 @@ export function ratioChart(title: string, bars: readonly Bar[]): string {
 
 /**
  * Panels above each other, with a common x axis and a vertical line at each of `marks`. All axes
- * begin at 0. Lines are dashed once the colours have run out.
+ * begin at 0. Lines are dashed once the colors have run out.
  */
 export function lineChart(
   title: string,
@@ -133,9 +138,9 @@ function point(x: number, y: number): string {
   return `${x.toFixed(1)},${y.toFixed(1)}`;
 }
 
-function stroke(points: string, colour: number, width: number): string {
-  const dashes = colour < COLOURS.length ? '' : ' stroke-dasharray="5 4"';
-  return `<polyline points="${points}" fill="none" stroke="${COLOURS[colour % COLOURS.length]}" stroke-width="${width}"${dashes}/>`;
+function stroke(points: string, color: number, width: number): string {
+  const dashes = color < COLORS.length ? '' : ' stroke-dasharray="5 4"';
+  return `<polyline points="${points}" fill="none" stroke="${COLORS[color % COLORS.length]}" stroke-width="${width}"${dashes}/>`;
 }
 
 function line(x1: number, y1: number, x2: number, y2: number, kind: string): string {

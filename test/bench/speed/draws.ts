@@ -4,7 +4,7 @@
 import { createCipheriv, randomInt } from 'node:crypto';
 
 const ZEROS = Buffer.alloc(16);
-/** Fixed noise, so large that no store finds anything to compress among neighbouring values. */
+/** Fixed noise, so large that no store finds anything to compress among neighboring values. */
 const POOL = createCipheriv('aes-128-ctr', ZEROS, ZEROS).update(Buffer.alloc(32 * 1024 * 1024));
 
 let state = randomInt(2 ** 32);

@@ -35,11 +35,11 @@ export interface Steady {
   /** How many keys it draws from. Default: 1. */
   readonly keys?: number;
   readonly durationMs: number;
-  /** The deadline of one attempt. etcd's client has none of its own, and would wait for ever. */
+  /** The deadline of one attempt. etcd's client has none of its own, and would wait forever. */
   readonly attemptMs: number;
   /** Between two attempts. Default: 1. */
   readonly pauseMs?: number;
-  /** The nodes that the client knows, and asks in turn. Default: all. */
+  /** The nodes that the client knows, and takes turns to ask. Default: all. */
   readonly through?: readonly number[];
 }
 
@@ -97,7 +97,7 @@ export class EtcdCluster implements Store {
     return this.#driver.pid;
   }
 
-  /** The number of the node that leads. Waits until one does. */
+  /** Waits until there is a leader, and returns its number. */
   async leader(): Promise<number> {
     let at = -1;
     await eventually('etcd has a leader', async () => {
@@ -124,7 +124,7 @@ export class EtcdCluster implements Store {
     return this.#ask({ ...task, ...data, durationMs, through });
   }
 
-  /** Begins at once. `maxDeadlineMs` is the longest time from a first attempt to the next success. */
+  /** Begins at once. `longestMs` is the longest time from a first attempt to the next success. */
   steady(caller: Steady): Promise<Seen & { readonly longestMs: number }> {
     const usual = { inFlight: 1, keys: 1, valueBytes: 256, pauseMs: 1, through: NODES };
     return this.#ask({ ...usual, ...caller });

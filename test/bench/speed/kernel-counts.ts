@@ -19,9 +19,8 @@ interface Socket {
 }
 
 /**
- * What the processes have sent to each other over the TCP connections that they have now, as the
- * kernel counts it: all of HTTP/2 included, headers of TCP not. Undefined where `ss` of iproute2 is
- * not there to tell.
+ * Returns the bytes that the processes have sent to each other over their current TCP connections,
+ * including HTTP/2 framing but not TCP headers. Undefined if `ss` of iproute2 is missing.
  */
 export async function bytesSentAmong(pids: readonly number[]): Promise<BytesSent | undefined> {
   let text: string;
@@ -34,7 +33,7 @@ export async function bytesSentAmong(pids: readonly number[]): Promise<BytesSent
   const sockets = text.split('\n').flatMap(socketOf);
   const among = new Map<string, Socket>();
   for (const socket of sockets) {
-    // Both ends: those of a server have the same local address.
+    // The key needs both ends, because all sockets of a server have the same local address.
     if (pids.includes(socket.pid)) among.set(`${socket.local} ${socket.remote}`, socket);
   }
   const sent = new Map(pids.map((pid) => [pid, 0]));
@@ -70,7 +69,10 @@ export function cpuMicrosOf(pid: number): number {
   );
 }
 
-/** System calls that write. In a node those of the main thread go to sockets, and others to the disk. */
+/**
+ * Counts the main thread's write calls. In a node these go to sockets, as other threads write to
+ * disk.
+ */
 export async function mainThreadWritesOf(pid: number): Promise<number> {
   const text = await readFile(`/proc/${pid}/task/${pid}/io`, 'utf8');
   return Number(/^syscw: (\d+)$/m.exec(text)?.[1]);

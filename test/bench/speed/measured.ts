@@ -12,7 +12,7 @@ const QUIET_WITHIN_MS = 300_000;
 
 /** Seconds of CPU that some processes have used so far. */
 export async function cpuOf(pids: readonly number[]): Promise<number> {
-  // One that has just ended has no more to tell.
+  // A process that has just ended can no longer be read.
   return sum(await Promise.all(pids.map((pid) => cpuSecondsOf(pid).catch(() => 0))));
 }
 

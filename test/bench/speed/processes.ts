@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 
 /** How much of the end of a process's standard error is kept. */
-const TOLD_CHARACTERS = 2_000;
+const STDERR_TAIL_CHARACTERS = 2_000;
 const END_WITHIN_MS = 15_000;
 
 /** A process of the benchmark. */
@@ -36,7 +36,7 @@ export class Processes {
     process.on('exit', () => this.#end());
   }
 
-  /** Ids of those that run. */
+  /** The ids of the running processes. */
   get pids(): readonly number[] {
     return [...this.#running].flatMap(({ pid }) => pid ?? []);
   }
@@ -47,9 +47,9 @@ export class Processes {
 
   /** Takes charge of a process that has just been started. */
   adopt(name: string, child: ChildProcess): Launched {
-    let told = '';
+    let stderrTail = '';
     child.stderr?.setEncoding('utf8').on('data', (text: string) => {
-      told = (told + text).slice(-TOLD_CHARACTERS);
+      stderrTail = (stderrTail + text).slice(-STDERR_TAIL_CHARACTERS);
     });
     child.once('error', (error) => this.#break(error));
     if (child.pid === undefined) throw new Error(`${name} cannot be started`);
@@ -57,12 +57,12 @@ export class Processes {
     child.once('exit', (code, signal) => {
       this.#running.delete(child);
       if (this.#expected.has(child)) return;
-      this.#break(new Error(`${name} has ended (${signal ?? code}): ${told}`));
+      this.#break(new Error(`${name} has ended (${signal ?? code}): ${stderrTail}`));
     });
     return { child, pid: child.pid };
   }
 
-  /** Says that the process will end by itself. Resolves with its exit code once it has. */
+  /** Waits for a process that is expected to end by itself, and returns its exit code. */
   async ended({ child }: Launched): Promise<number | null> {
     this.#expected.add(child);
     if (child.exitCode === null && child.signalCode === null) await once(child, 'exit');

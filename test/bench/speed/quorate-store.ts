@@ -8,8 +8,8 @@ import type { QuorateCluster } from './quorate.js';
 import type { Data, Store, Task } from './task.js';
 
 /**
- * etcd's client has no deadline either. A slow operation shows in the p99. The SDK of 0.10.0 can
- * round the maximum of 60,000 up, and then refuses it.
+ * Nearly the maximum, because etcd's client has no deadline, and a slow operation should show in
+ * the p99. The SDK of 0.10.0 can round the maximum of 60,000 up, and then refuses it.
  */
 export const TIMEOUT_MS = 59_000;
 
@@ -114,6 +114,7 @@ export function operationOf(
       });
   }
   if (operation === 'checked-transaction') return checkingThree(kv, valueBytes);
+  // The remaining operation is `cas`.
   const versions: (Version | undefined)[] = [];
   return async (caller) => {
     for (;;) {

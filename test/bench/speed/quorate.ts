@@ -125,10 +125,7 @@ export class QuorateCluster {
     return this.#cluster.nodes.map(({ log }) => log).join('');
   }
 
-  /**
-   * Ends a node and starts it again. How long it took from its start until it served with all
-   * others, in ms.
-   */
+  /** Restarts a node. Returns the milliseconds from its start until it is ready. */
   async restart(at: number, signal: NodeJS.Signals): Promise<number> {
     await this.processes.stop(this.#nodes[at] as Launched, signal);
     const startedMs = performance.now();
@@ -167,7 +164,7 @@ export class QuorateCluster {
     return this.options.secure === true ? join(this.folder, `${name}.pem`) : '';
   }
 
-  /** Starts a node, and resolves when it serves and hears every other. */
+  /** Starts a node, and resolves when it serves and is connected to all the others. */
   #launch(at: number): Promise<void> {
     const node = this.#cluster.node(`n${at + 1}`);
     this.#nodes[at] = this.processes.adopt(node.id, node.launch(this.options.script));

@@ -5,7 +5,7 @@ import { markdownTable } from './page.js';
 import type { Row } from './rows.js';
 import type { Figures, Result } from './turns.js';
 
-const OWN = [
+const OWN_TITLES = [
   'Workload',
   'Keys',
   'Connections',
@@ -13,9 +13,15 @@ const OWN = [
   'Throughput (ops/s)',
   'p50 / p99 (ms)',
 ];
-const OTHER = ['Compared with', 'Throughput (ops/s)', 'p50 / p99 (ms)', 'Ratio', 'Range of ratios'];
+const COMPARISON_TITLES = [
+  'Compared with',
+  'Throughput (ops/s)',
+  'p50 / p99 (ms)',
+  'Ratio',
+  'Range of ratios',
+];
 
-/** One line for each row and each store that Quorate is compared with, then the doubts. */
+/** Returns a table with a line for each row and each compared store, followed by any caveats. */
 export function resultsText(results: readonly Result[]): string {
   const isAlone = results.every(({ figures }) => figures.length === 1);
   const lines = pooled(results).flatMap(({ row, figures: [own, ...others] }) => {
@@ -47,7 +53,7 @@ export function resultsText(results: readonly Result[]): string {
     );
   }
   const verdict = '- No operation failed, and the machine was otherwise idle.';
-  const table = markdownTable(isAlone ? OWN : [...OWN, ...OTHER], lines);
+  const table = markdownTable(isAlone ? OWN_TITLES : [...OWN_TITLES, ...COMPARISON_TITLES], lines);
   return `${table}\n\n${[...listOf('notes'), ...(doubts.length === 0 ? [verdict] : doubts)].join('\n')}`;
 }
 
@@ -101,7 +107,7 @@ function workOf(row: Row, its: Figures): string {
 
 function cellsOf({ perSecond, isApproximate, p50Ms, p99Ms }: Figures): string[] {
   const rate = `${isApproximate ? '≈ ' : ''}${formatCount(perSecond)}`;
-  return [rate, `${short(p50Ms)} / ${short(p99Ms)}`];
+  return [rate, `${formatShort(p50Ms)} / ${formatShort(p99Ms)}`];
 }
 
 /** A ratio below 1 is bold. */
@@ -109,11 +115,13 @@ function ratios(own: Figures, other: Figures): string[] {
   const ratio = own.perSecond / other.perSecond;
   const ofTurns = own.perSecondOfTurns.map((rate, at) => rate / (other.perSecondOfTurns[at] ?? 0));
   return [
-    ratio < 1 ? `**${short(ratio)}**` : short(ratio),
-    ofTurns.length > 1 ? `${short(Math.min(...ofTurns))} to ${short(Math.max(...ofTurns))}` : '',
+    ratio < 1 ? `**${formatShort(ratio)}**` : formatShort(ratio),
+    ofTurns.length > 1
+      ? `${formatShort(Math.min(...ofTurns))} to ${formatShort(Math.max(...ofTurns))}`
+      : '',
   ];
 }
 
-function short(number: number): string {
+function formatShort(number: number): string {
   return number.toFixed(number < 2 ? 2 : number < 20 ? 1 : 0);
 }

@@ -2,8 +2,9 @@ import { formatCount } from '../../../cli/output/format.js';
 import type { Data, Task } from './task.js';
 
 export interface Row extends Task {
-  /** For `--rows`. */
+  /** The name for `--rows`. */
   readonly name: string;
+  /** The description in the table. */
   readonly work: string;
   /** How many times longer than usual its turns are, so that they span compactions. */
   readonly length: number;
@@ -54,7 +55,12 @@ export function tableOf({ operation, syncDelayMs }: Row): 'speed' | 'transaction
 }
 
 /** A row for one caller, and one for 64. */
-function pair(name: string, level: Task['level'], operation: Task['operation'], more = {}): Row[] {
+function rowsFor1And64(
+  name: string,
+  level: Task['level'],
+  operation: Task['operation'],
+  more = {},
+): Row[] {
   return [1, 64].map((inFlight) =>
     row(`${name}-${inFlight}`, level, operation, { inFlight, length: 2, ...more }),
   );
@@ -64,10 +70,10 @@ export const PUT = row('put-256', 'QUORUM', 'put', { length: 9 });
 export const GET = row('get-256', 'QUORUM', 'get');
 const MIX = row('mix-256', 'QUORUM', 'mix', { length: 6 });
 /** The usual case: a few instances of a service, with many requests each. */
-const USUAL = { connections: 4, inFlight: 256, length: 2 };
+const FEW_CONNECTIONS = { connections: 4, inFlight: 256, length: 2 };
 /** Many processes, with one request each. */
-const MANY = { connections: 64, inFlight: 64 };
-const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY);
+const MANY_CONNECTIONS = { connections: 64, inFlight: 64 };
+const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY_CONNECTIONS);
 const ONE_KEY = row('one-key', 'LINEARIZABLE', 'put', { inFlight: 64 });
 
 export function createRowGroups(keys: number): RowGroup[] {
@@ -78,9 +84,9 @@ export function createRowGroups(keys: number): RowGroup[] {
   });
   const documents = (kib: number): RowGroup => {
     const size = `${kib} KiB of JSON`;
-    const stage = large(`put-${kib}k`, size, kib * 1024, 64);
+    const group = large(`put-${kib}k`, size, kib * 1024, 64);
     const get = { ...GET, name: `get-${kib}k`, work: `${GET.work}, ${size}`, inFlight: 64 };
-    return { ...stage, isJson: true, rows: [get, ...stage.rows] };
+    return { ...group, isJson: true, rows: [get, ...group.rows] };
   };
   const rows = [
     row('linearizable-get', 'LINEARIZABLE', 'get'),
@@ -112,13 +118,13 @@ export function createRowGroups(keys: number): RowGroup[] {
     { ...PUT, name: 'put-few', length: 2 },
   ];
   const many = [
-    row('get-4', 'QUORUM', 'get', USUAL),
-    row('put-4', 'QUORUM', 'put', USUAL),
+    row('get-4', 'QUORUM', 'get', FEW_CONNECTIONS),
+    row('put-4', 'QUORUM', 'put', FEW_CONNECTIONS),
     MANY_MIX,
-    row('linearizable-get-64', 'LINEARIZABLE', 'get', MANY),
-    row('linearizable-put-64', 'LINEARIZABLE', 'put', MANY),
-    row('get-64', 'QUORUM', 'get', MANY),
-    row('put-64', 'QUORUM', 'put', MANY),
+    row('linearizable-get-64', 'LINEARIZABLE', 'get', MANY_CONNECTIONS),
+    row('linearizable-put-64', 'LINEARIZABLE', 'put', MANY_CONNECTIONS),
+    row('get-64', 'QUORUM', 'get', MANY_CONNECTIONS),
+    row('put-64', 'QUORUM', 'put', MANY_CONNECTIONS),
   ];
   const hot = { work: 'callback on a hot key', inFlight: 64, length: 2 };
   const callbacks = [
@@ -134,23 +140,23 @@ export function createRowGroups(keys: number): RowGroup[] {
   ];
   const threePuts = { work: 'transaction of 3 puts' };
   const commits = [
-    ...pair('commit', 'LINEARIZABLE', 'transaction', threePuts),
-    ...pair('commit-get', 'QUORUM', 'transaction-and-get', {
+    ...rowsFor1And64('commit', 'LINEARIZABLE', 'transaction', threePuts),
+    ...rowsFor1And64('commit-get', 'QUORUM', 'transaction-and-get', {
       work: 'transaction, then get its keys',
     }),
-    ...pair('commit-watch', 'QUORUM', 'watched-transaction', {
+    ...rowsFor1And64('commit-watch', 'QUORUM', 'watched-transaction', {
       work: 'transaction, until watched',
     }),
   ];
   const messages = [
-    ...pair('job', 'QUORUM', 'job', { work: 'job, until it runs' }),
-    ...pair('append', 'QUORUM', 'append', { work: 'append to a stream' }),
-    ...pair('consumer', 'QUORUM', 'consumed-append', { work: 'append, until consumed' }),
+    ...rowsFor1And64('job', 'QUORUM', 'job', { work: 'job, until it runs' }),
+    ...rowsFor1And64('append', 'QUORUM', 'append', { work: 'append to a stream' }),
+    ...rowsFor1And64('consumer', 'QUORUM', 'consumed-append', { work: 'append, until consumed' }),
   ];
   const slowSyncs = [
-    ...pair('slow-put', 'QUORUM', 'put'),
-    ...pair('slow-linearizable', 'LINEARIZABLE', 'put'),
-    ...pair('slow-commit', 'LINEARIZABLE', 'transaction', { work: 'transaction' }),
+    ...rowsFor1And64('slow-put', 'QUORUM', 'put'),
+    ...rowsFor1And64('slow-linearizable', 'LINEARIZABLE', 'put'),
+    ...rowsFor1And64('slow-commit', 'LINEARIZABLE', 'transaction', { work: 'transaction' }),
   ].map((each) => ({
     ...each,
     work: `${each.work}, ${SYNC_DELAY_MS} ms syncs`,

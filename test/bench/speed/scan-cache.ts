@@ -6,13 +6,14 @@ import type { Data, Store, Task } from './task.js';
 
 interface Pass {
   readonly readsPerScan: number;
-  /** Since the first scan. */
+  /** The time from the first scan to the end of this pass. */
   readonly endMs: number;
 }
 
 /**
  * Scans in passes of as many keys as the store has, until a pass needs no fewer LevelDB reads than
- * the one before. They never reach 0, because records collide in the cache. Says how long it took.
+ * the previous pass. The reads never reach 0, because records collide in the cache. Returns a note
+ * on how long that took.
  */
 export async function scanUntilCached(
   task: Task,

@@ -1,4 +1,4 @@
-/** What a store is asked to do for one turn. etcd-driver.go reads the same fields. */
+/** What a store is asked to do in one timed run. etcd-driver.go reads the same fields. */
 export interface Task {
   /**
    * - `put`, `get`: of a key that is drawn uniformly.
@@ -58,9 +58,9 @@ export interface Data {
   readonly isJson?: boolean;
 }
 
-/** What the callers saw in one turn. */
+/** What the callers saw in one timed run. */
 export interface Seen {
-  /** Those that succeeded. */
+  /** The number of successful operations. */
   readonly operations: number;
   readonly durationMs: number;
   /** A get that finds nothing counts too, since all keys exist. */

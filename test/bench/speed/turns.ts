@@ -1,3 +1,6 @@
+// Measures one row on several stores. The stores take turns: in each round, each store has one
+// timed run, its turn, while the others are idle.
+
 import { availableParallelism } from 'node:os';
 import { formatCount } from '../../../cli/output/format.js';
 import { percentile } from '../percentiles.js';
@@ -9,7 +12,7 @@ import type { Data, Seen, Store } from './task.js';
 
 export interface Pace {
   readonly rounds: number;
-  /** Of a row whose `length` is 1. */
+  /** The duration of a turn in a row whose `length` is 1. */
   readonly turnMs: number;
 }
 
@@ -41,7 +44,7 @@ export interface Figures {
   readonly doubts: readonly string[];
 }
 
-/** The first figures are those that the others are compared with. */
+/** The first entry of `figures` is compared with each of the others. */
 export interface Result {
   readonly row: Row;
   readonly figures: readonly Figures[];
@@ -56,19 +59,19 @@ interface Turn extends Seen {
   readonly foreignCores: number;
 }
 
-const MOST_WARM_UPS = 6;
+const MAX_WARM_UP_STEPS = 6;
 /** With many connections, the code for a frame must be compiled too, and the rate rises slowly. */
-const STEPS_FOR_MANY = 6;
+const EXTRA_STEPS_FOR_MANY_CONNECTIONS = 6;
 const QUIET_STEPS = 2;
-const MOST_MERGING_MS = 300_000;
-const MOST_BACKLOG = 0.2;
+const MAX_MERGING_MS = 300_000;
+const MAX_BACKLOG_SHARE = 0.2;
 const FILL_STEP = 100_000;
 
 export function tell(progress: string): void {
   process.stderr.write(`${process.uptime().toFixed(0).padStart(5)} s  ${progress}\n`);
 }
 
-/** Stores the keys from number `from` on. `onStored` is told how many there are, now and then. */
+/** Stores the keys from number `from` on. Calls `onStored` with the total after each step. */
 export async function fill(
   { store, data }: Entrant,
   from = 0,
@@ -124,8 +127,9 @@ async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promi
     await untilQuiet(store.pids);
     return;
   }
-  if (row.connections > 1 && store.hasLevelDb) await store.run(row, data, STEPS_FOR_MANY * stepMs);
-  for (let [step, best] = [0, 0]; step < MOST_WARM_UPS; step++) {
+  if (row.connections > 1 && store.hasLevelDb)
+    await store.run(row, data, EXTRA_STEPS_FOR_MANY_CONNECTIONS * stepMs);
+  for (let [step, best] = [0, 0]; step < MAX_WARM_UP_STEPS; step++) {
     const { operations, durationMs } = await store.run(row, data, stepMs);
     if (operations / durationMs < best * 1.05) break;
     best = operations / durationMs;
@@ -136,13 +140,13 @@ async function warmUp(row: Row, { store, data }: Entrant, stepMs: number): Promi
 }
 
 /**
- * After writes, gets make LevelDB merge its levels. That ends when each key is in one file, so it is
- * not the steady state of gets. What it has cost is told.
+ * After writes, gets make LevelDB merge its levels until each key is in one file. That is not the
+ * steady state of gets, so this reads until the merging has ended, and prints what it cost.
  */
 async function readUntilMerged(row: Row, { store, data }: Entrant, stepMs: number): Promise<void> {
   const beganMs = performance.now();
   let [quiet, operations, readMs] = [0, 0, 0];
-  while (quiet < QUIET_STEPS && performance.now() - beganMs < MOST_MERGING_MS) {
+  while (quiet < QUIET_STEPS && performance.now() - beganMs < MAX_MERGING_MS) {
     const seen = await store.run(row, data, stepMs);
     if ((await untilQuiet(store.pids)) === 0) {
       quiet++;
@@ -215,7 +219,7 @@ function figuresOf(
     p99Ms: percentile(each('p99Ms'), 0.5),
     serverMicros: (sum(each('serverSeconds')) * 1e6) / operations,
     foreignCores: sum(each('foreignCores')) / turns.length,
-    isApproximate: backlog > MOST_BACKLOG,
+    isApproximate: backlog > MAX_BACKLOG_SHARE,
     notes,
     doubts: doubts.filter((doubt) => doubt !== false),
   };

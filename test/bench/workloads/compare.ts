@@ -177,8 +177,8 @@ function formatCost({ cpuMicros, writtenBytes, isPartial }: Cost): string {
 }
 
 /**
- * The CPU time of this build, divided by that of the cheapest other one. It is bold if it is over 2,
- * unless this build saves a larger factor in disk writes.
+ * The CPU time of this build, divided by that of the cheapest other one. It is bold if it is over
+ * 2, unless this build saves a larger factor in disk writes.
  */
 function formatRatio([own, ...others]: readonly Cost[]): string {
   const [best] = others

@@ -11,7 +11,7 @@ import type { Data } from '../speed/task.js';
 const VALUE_BYTES = 1_000;
 const INDEX_KEYS = Math.floor(planMemory(MIN_MEMORY_BYTES).indexBytes / INDEX_BYTES_PER_KEY);
 const SESSIONS = 20_000;
-/** The only keys that the workloads add for good. */
+/** The number of large values that `large-neighbours` adds. No other workload adds lasting keys. */
 export const REPORTS = 60;
 
 /** For a node with the least memory. A store is large from 128 MiB on. */
@@ -41,7 +41,9 @@ const JSON_TEXT = Buffer.from(
   ),
 );
 
-/** They run in this order on one store. Expiry comes last, because its removal may outlast the row. */
+/**
+ * They run in this order on one store. Expiry comes last, because its removal may outlast the row.
+ */
 export const WORKLOADS: readonly Workload[] = [
   {
     name: 'puts',

@@ -1,6 +1,6 @@
 // Usage: npm run screenshot
 //
-// Takes the picture of README.md: a cluster of its own, at a moment when it heals after a cut.
+// Takes the screenshot for README.md, of a new cluster while it recovers from a partition.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { ClusterOverview } from '../../../cli/ui/api.js';
@@ -27,7 +27,7 @@ try {
   await press(page, 'Close');
   await page.getByLabel('Light load').click();
   let isCaught = false;
-  // The moment is short, so the page gets no later answer.
+  // That state is brief, so the page is given no later response.
   await page.route('**/api/cluster', async (route) => {
     if (isCaught) return;
     const response = await route.fetch();

@@ -7,7 +7,8 @@ const ACCOUNTS = ['0', '1', '2', '3', '4', '5'];
 const TELLERS = ['ada', 'bob'];
 
 /**
- * Transfers between accounts whose sum must always be 0. Each also counts itself, in the same step.
+ * Transfers money between accounts whose sum must always be 0. Each transaction also increments its
+ * teller's counter, which shows at the end how many transfers took effect.
  */
 export class Bank {
   transfers = 0;
@@ -32,11 +33,11 @@ export class Bank {
     );
   }
 
-  async run(seed: number, isGoing: () => boolean): Promise<void> {
+  async run(seed: number, shouldContinue: () => boolean): Promise<void> {
     const work = async (teller: string): Promise<void> => {
       for (
         const stream = createStream(seed, teller);
-        isGoing();
+        shouldContinue();
         await sleep(stream.exponential(50))
       ) {
         await (stream.chance(0.7) ? this.#transfer(teller, stream) : this.#audit()).catch(
@@ -51,7 +52,7 @@ export class Bank {
     await Promise.all(TELLERS.map(work));
   }
 
-  /** Call it when the cluster has recovered. */
+  /** Checks the sum and the number of transfers. The cluster must have recovered. */
   async judge(tell: (line: string) => void): Promise<void> {
     const { transfers, unknown } = this;
     await this.#audit(60_000);

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from '../../../src/index.js';
-import { isPassing } from './cluster.js';
+import { isTemporary } from './cluster.js';
 
 export const BULK_PREFIX = 'bulk/';
 const KEYS = 64;
@@ -9,8 +9,8 @@ const VALUE_BYTES = 192 * 1024;
 const PAUSE_MS = 25;
 
 /**
- * Writes large values until `signal` fires. Nobody judges them: they make the nodes begin logs, write
- * tables and compact, so that faults of the disk meet that work.
+ * Writes large values until `signal` fires. Nobody judges them: they make the nodes begin logs,
+ * write tables and compact, so that faults of the disk meet that work.
  */
 export async function writeBulk(endpoints: readonly string[], signal: AbortSignal): Promise<void> {
   await using kv = await connect({ endpoints, timeoutMs: 1_000 });
@@ -21,7 +21,7 @@ export async function writeBulk(endpoints: readonly string[], signal: AbortSigna
         `b${count}~${randomBytes(VALUE_BYTES).toString('base64')}`,
       )
       .catch((error: unknown) => {
-        if (!isPassing(error)) throw error;
+        if (!isTemporary(error)) throw error;
       });
     await sleep(PAUSE_MS);
   }

@@ -10,9 +10,9 @@ import type { Stream } from '../../sim/world/seed.js';
 import { endAll, type Begin, type Fault, type Victims } from './faults.js';
 
 const RETRY_MS = 250;
-const VERIFY_STALLS_MS = 30_000;
+const VERIFY_TIMEOUT_MS = 30_000;
 
-export interface ClusterWish {
+export interface ChaosClusterOptions {
   /** The largest clock skew, in either direction. At least 100. */
   readonly maxSkewMs: number;
   /** Where nodes keep data and logs. Default: a temporary folder that is removed afterwards. */
@@ -30,11 +30,11 @@ export interface ClusterWish {
 export interface ChaosCluster extends Victims, AsyncDisposable {
   readonly members: readonly Pick<Member, 'id' | 'zone'>[];
   readonly endpoints: readonly string[];
-  /** The ways in. Clients take them in turn. */
+  /** The lists of endpoints that clients connect to. Clients are spread evenly over the lists. */
   readonly entrances: readonly (readonly string[])[];
-  /** What can happen to it, by name. */
+  /** The faults that this cluster supports, by name. */
   readonly faults: Faults;
-  /** Starts the nodes that do not run, and waits until all are ready. Rejects with Problem. */
+  /** Starts the stopped nodes, and waits until all are ready. Rejects with Problem. */
   up(): Promise<void>;
   /** What the node has logged, also before its restarts. */
   logOf(id: string): string;
@@ -51,9 +51,14 @@ export function faultsOf<V>(victims: V, kinds: Record<string, Begin<V>>): Faults
 }
 
 /** The disks of the nodes, and the environment in which the nodes use them. */
-export function prepareDisks(wish: ClusterWish, folder: string, ids: readonly string[]) {
-  if (wish.disks === undefined) return { disks: new Map<string, FaultyDisk>(), env: {} };
-  const diskOf = (id: string) => new FaultyDisk(dataFolder(folder, id), wish.disks === 'lying');
+export function prepareDisks(
+  chaosOptions: ChaosClusterOptions,
+  folder: string,
+  ids: readonly string[],
+) {
+  if (chaosOptions.disks === undefined) return { disks: new Map<string, FaultyDisk>(), env: {} };
+  const diskOf = (id: string) =>
+    new FaultyDisk(dataFolder(folder, id), chaosOptions.disks === 'lying');
   return {
     disks: new Map(ids.map((id) => [id, diskOf(id)])),
     // With the least memory, the nodes begin new logs and tables most often.
@@ -79,7 +84,7 @@ export async function recover(cluster: ChaosCluster, withinMs: number): Promise<
       await cluster.up();
       return;
     } catch (error) {
-      if (!isPassing(error) || performance.now() > endMs) throw error;
+      if (!isTemporary(error) || performance.now() > endMs) throw error;
       await sleep(RETRY_MS);
     }
   }
@@ -91,7 +96,7 @@ export async function recover(cluster: ChaosCluster, withinMs: number): Promise<
  */
 export async function untilEqual({ endpoints }: ChaosCluster, withinMs: number): Promise<void> {
   const endMs = performance.now() + withinMs;
-  const options = { timeoutMs: VERIFY_STALLS_MS, identity: clientIdentity() };
+  const options = { timeoutMs: VERIFY_TIMEOUT_MS, identity: clientIdentity() };
   const client = openUnaryClient(endpoints[0] ?? '', options);
   try {
     for (;;) {
@@ -116,6 +121,6 @@ export async function untilEqual({ endpoints }: ChaosCluster, withinMs: number):
 }
 
 /** Whether the error is temporary, so that a later call to the node may succeed. */
-export function isPassing(error: unknown): boolean {
+export function isTemporary(error: unknown): boolean {
   return error instanceof Problem || error instanceof KvError;
 }

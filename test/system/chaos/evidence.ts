@@ -44,7 +44,7 @@ export function evidenceOf(
     everDamaged: new Set(),
     damaged: new Set(),
     nodeStamps: [],
-    // Clocks are set off on purpose.
+    // Clocks are skewed on purpose.
     clocksSane: false,
     stampsOf: new Map(),
     settledMs: Infinity,

@@ -13,7 +13,7 @@ export interface Victims {
   conditionOf(id: string): NodeView['process'];
   isListening(id: string): Promise<boolean>;
   kill(ids: readonly string[]): Promise<void>;
-  /** Waits for nobody: others may be down or cut off. */
+  /** Does not wait until the nodes are ready, because their peers may be down or cut off. */
   start(ids: readonly string[]): Promise<void>;
   pause(id: string): void;
   resume(id: string): void;
@@ -175,7 +175,7 @@ function resumeIfPaused(victims: Victims, id: string): void {
   if (victims.conditionOf(id) === 'paused') victims.resume(id);
 }
 
-/** What a node was told ends with its process. */
+/** A fault that was injected into a node ends with the node's process. */
 async function setRight(victims: Victims, id: string): Promise<void> {
   if (victims.conditionOf(id) === 'running') await victims.skew(id, 0);
 }

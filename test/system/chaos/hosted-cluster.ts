@@ -6,14 +6,14 @@ import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { startHaproxy } from '../hosts/balancers.js';
 import { addNodes, issueIdentities, PORT, type HostedNode } from '../hosts/cluster.js';
 import type { Host } from '../hosts/host.js';
-import { Network, type Mend } from '../hosts/network.js';
+import { Network, type EndFault } from '../hosts/network.js';
 import type { Program } from '../hosts/program.js';
 import {
   clientIdentity,
   faultsOf,
   prepareDisks,
   type ChaosCluster,
-  type ClusterWish,
+  type ChaosClusterOptions,
   type Faults,
 } from './cluster.js';
 import { DISK_FAULTS, NODE_FAULTS, type Begin, type Victims } from './faults.js';
@@ -26,12 +26,12 @@ const NETWORK_FAULTS: Record<string, Begin<HostedCluster>> = {
   /** Unlike a partition, it cuts off the clients too. */
   'silent host': async (cluster, stream) => {
     const { id, host } = stream.pick(cluster.nodes);
-    return { what: `${id} is silent`, end: await cluster.until(cluster.network.cut(host)) };
+    return { what: `${id} is silent`, end: await cluster.trackFault(cluster.network.cut(host)) };
   },
 
   'lost packets': async (cluster, stream) => {
     const [host, percent] = [stream.pick(cluster.hosts), stream.pick(LOSS_PERCENT)];
-    const end = await cluster.until(cluster.network.lose(host, percent));
+    const end = await cluster.trackFault(cluster.network.lose(host, percent));
     return { what: `${host.name} loses ${percent} % of its packets`, end };
   },
 
@@ -49,7 +49,7 @@ const NETWORK_FAULTS: Record<string, Begin<HostedCluster>> = {
 
   'only the balancer': async (cluster) => {
     const hosts = cluster.nodes.map(({ host }) => host);
-    const end = await cluster.until(cluster.network.cut(cluster.clients, hosts));
+    const end = await cluster.trackFault(cluster.network.cut(cluster.clients, hosts));
     return { what: 'the clients reach only the balancer', end };
   },
 };
@@ -66,13 +66,16 @@ export class HostedCluster implements ChaosCluster {
   readonly hosts: readonly Host[];
   readonly #conditions = new Map<string, 'running' | 'paused' | 'killed'>();
   readonly #started: { readonly id: string; readonly program: Program }[] = [];
-  readonly #mends = new Set<Mend>();
-  /** Where the nodes are told of their clocks. A lost answer would leave a skew unaccounted for. */
-  readonly #cables = new Map<string, string>();
+  readonly #faultEnders = new Set<EndFault>();
+  /**
+   * Each node's address on a link that no fault affects. Clock skews are set through it, because
+   * after a lost response the test would not know a node's skew.
+   */
+  readonly #controlAddresses = new Map<string, string>();
   readonly #sockets: SocketCount;
 
   private constructor(
-    wish: ClusterWish,
+    chaosOptions: ChaosClusterOptions,
     readonly network: Network,
     readonly nodes: readonly HostedNode[],
     readonly clients: Host,
@@ -83,12 +86,12 @@ export class HostedCluster implements ChaosCluster {
     this.ids = nodes.map(({ id }) => id);
     this.endpoints = nodes.map(({ endpoint }) => endpoint);
     this.entrances = [this.endpoints, [`${balancer.name}:${PORT}`], [`nodes:${PORT}`]];
-    this.maxSkewMs = wish.maxSkewMs;
+    this.maxSkewMs = chaosOptions.maxSkewMs;
     this.hosts = [...nodes.map(({ host }) => host), clients, balancer];
-    const { disks, env } = prepareDisks(wish, folder, this.ids);
+    const { disks, env } = prepareDisks(chaosOptions, folder, this.ids);
     this.disks = disks;
     for (const node of nodes) Object.assign(node.env, env, { QUORATE_UNSAFE_FAULTS: 'true' });
-    const kinds = { ...NODE_FAULTS, ...NETWORK_FAULTS, ...(wish.disks && DISK_FAULTS) };
+    const kinds = { ...NODE_FAULTS, ...NETWORK_FAULTS, ...(chaosOptions.disks && DISK_FAULTS) };
     this.faults = faultsOf<HostedCluster>(this, kinds);
     this.#sockets = new SocketCount(
       clients,
@@ -97,17 +100,21 @@ export class HostedCluster implements ChaosCluster {
   }
 
   /** `clients`: the host of this process. */
-  static async start(wish: ClusterWish, clients: Host): Promise<HostedCluster> {
+  static async start(chaosOptions: ChaosClusterOptions, clients: Host): Promise<HostedCluster> {
     const network = await Network.create();
     try {
-      const folder = wish.folder === undefined ? network.folder : resolve(wish.folder);
+      const folder =
+        chaosOptions.folder === undefined ? network.folder : resolve(chaosOptions.folder);
       mkdirSync(folder, { recursive: true });
       const nodes = await addNodes(network, folder);
       const balancer = await network.add('balancer');
       await network.plug(clients);
-      const cluster = new HostedCluster(wish, network, nodes, clients, balancer, folder);
-      process.env['QUORATE_IDENTITY'] = wish.tls ? await issueIdentities(nodes, folder) : '';
-      for (const { id, host } of nodes) cluster.#cables.set(id, await network.cable(clients, host));
+      const cluster = new HostedCluster(chaosOptions, network, nodes, clients, balancer, folder);
+      process.env['QUORATE_IDENTITY'] = chaosOptions.tls
+        ? await issueIdentities(nodes, folder)
+        : '';
+      for (const { id, host } of nodes)
+        cluster.#controlAddresses.set(id, await network.cable(clients, host));
       await cluster.up();
       await startHaproxy(network, balancer);
       cluster.#sockets.begin();
@@ -155,33 +162,38 @@ export class HostedCluster implements ChaosCluster {
     this.#conditions.set(id, 'running');
   }
 
-  partition(id: string, from: readonly string[], oneWay: boolean): Promise<Mend> {
+  partition(id: string, from: readonly string[], oneWay: boolean): Promise<EndFault> {
     const { host } = this.#node(id);
     const others = from.map((other) => this.#node(other).host);
-    return this.until(oneWay ? this.network.deafen(host, others) : this.network.cut(host, others));
+    return this.trackFault(
+      oneWay ? this.network.deafen(host, others) : this.network.cut(host, others),
+    );
   }
 
-  delay(id: string, delayMs: number): Promise<Mend> {
-    return this.until(this.network.delay(this.#node(id).host, delayMs));
+  delay(id: string, delayMs: number): Promise<EndFault> {
+    return this.trackFault(this.network.delay(this.#node(id).host, delayMs));
   }
 
-  /** Keeps a fault of the network until it is mended, or all are healed. */
-  async until(fault: Promise<Mend>): Promise<Mend> {
-    const mend = await fault;
-    this.#mends.add(mend);
+  /**
+   * Remembers a network fault so that `heal` can end it. Returns a function that ends only this
+   * fault.
+   */
+  async trackFault(fault: Promise<EndFault>): Promise<EndFault> {
+    const endFault = await fault;
+    this.#faultEnders.add(endFault);
     return async () => {
-      if (this.#mends.delete(mend)) await mend();
+      if (this.#faultEnders.delete(endFault)) await endFault();
     };
   }
 
   async heal(): Promise<void> {
-    for (const mend of this.#mends) await mend();
-    this.#mends.clear();
+    for (const endFault of this.#faultEnders) await endFault();
+    this.#faultEnders.clear();
   }
 
   async skew(id: string, skewMs: number): Promise<void> {
     const options = { timeoutMs: 5_000, identity: clientIdentity() };
-    const client = openUnaryClient(`${this.#cables.get(id)}:${PORT}`, options);
+    const client = openUnaryClient(`${this.#controlAddresses.get(id)}:${PORT}`, options);
     try {
       await client.setFaults({ ...(await client.getFaults()), skewMs });
     } finally {

@@ -14,11 +14,13 @@ import {
 } from '../../../cluster/state/layout.js';
 import { requireState, type ClusterContext } from '../../../cluster/state/context.js';
 import { KVCTL } from '../../support/kvctl.js';
-import { faultsOf, prepareDisks, type ChaosCluster, type ClusterWish } from './cluster.js';
+import { faultsOf, prepareDisks, type ChaosCluster, type ChaosClusterOptions } from './cluster.js';
 import { DISK_FAULTS, NODE_FAULTS } from './faults.js';
 
 const NODES = 3;
-/** Below those of other tests and of outgoing connections, so a killed node's port stays free. */
+/**
+ * Below the ports of other tests and of outgoing connections, so a killed node's port stays free.
+ */
 const PORTS = { from: 12_000, to: 17_000 };
 
 export interface LocalCluster extends ChaosCluster {
@@ -26,11 +28,14 @@ export interface LocalCluster extends ChaosCluster {
 }
 
 /**
- * Three nodes on 127.0.0.1, started and disturbed by the cluster script. `kvctl`: the `kvctl.js` with
- * which they begin. Default: that of this release.
+ * Starts three nodes on 127.0.0.1 with the local cluster's modules, which also inject the faults.
+ * `kvctl` is the `kvctl.js` that the nodes start with.
  */
-export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promise<LocalCluster> {
-  const { folder, maxSkewMs, tls } = wish;
+export async function startLocalCluster(
+  chaosOptions: ChaosClusterOptions,
+  kvctl = KVCTL,
+): Promise<LocalCluster> {
+  const { folder, maxSkewMs, tls } = chaosOptions;
   const stateFolder =
     folder === undefined ? mkdtempSync(join(tmpdir(), 'quorate-chaos-')) : resolve(folder);
   const layout = {
@@ -47,7 +52,7 @@ export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promi
   const members = listNodeSpecs(layout);
   const ids = members.map(({ id }) => id);
   const endpoints = members.map(({ endpoint }) => endpoint);
-  const { disks, env } = prepareDisks(wish, stateFolder, ids);
+  const { disks, env } = prepareDisks(chaosOptions, stateFolder, ids);
   // The nodes inherit this.
   Object.assign(process.env, env, { QUORATE_IDENTITY: identityFile(layout, 'admin') ?? '' });
   const cluster: LocalCluster = {
@@ -59,7 +64,7 @@ export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promi
     maxSkewMs,
     disks,
     get faults() {
-      return faultsOf(cluster, { ...NODE_FAULTS, ...(wish.disks && DISK_FAULTS) });
+      return faultsOf(cluster, { ...NODE_FAULTS, ...(chaosOptions.disks && DISK_FAULTS) });
     },
     conditionOf: (id) => readProcessState(requireState(at), id),
     isListening: (id) => isListening(members[ids.indexOf(id)]!),

@@ -3,7 +3,7 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { toJsonLines } from '../../sim/clients/history.js';
 import { builtUrl } from '../../support/paths.js';
 import { Host, runAgainOnOwnHost } from '../hosts/host.js';
-import { chaos, type ChaosResult, type ChaosWish } from './chaos.js';
+import { chaos, type ChaosResult, type ChaosOptions } from './chaos.js';
 import { HostedCluster } from './hosted-cluster.js';
 import { startLocalCluster } from './local-cluster.js';
 import { describeFailures, describeRun, isClean } from './report.js';
@@ -34,7 +34,7 @@ interface Flags {
 }
 
 const ASKED_WRONGLY = 2;
-/** As shells tell of SIGINT. */
+/** The exit code by which shells report SIGINT. */
 const INTERRUPTED = 130;
 
 const program = new Command('chaos')
@@ -105,7 +105,7 @@ if (flags.largeStore) {
   const preload = builtUrl('test/system/chaos/large-store-reads.js');
   process.env['NODE_OPTIONS'] = `${process.env['NODE_OPTIONS'] ?? ''} --import ${preload}`;
 }
-const wish: ChaosWish = {
+const chaosOptions: ChaosOptions = {
   seed: flags.seed,
   operations: flags.operations,
   rounds: flags.rounds,
@@ -130,7 +130,11 @@ try {
   for (let seed = flags.seed; seed < flags.seed + flags.runs; seed++) {
     const result = await (checkout === undefined
       ? withFaults(seed)
-      : upgrade({ ...wish, seed, checkout, perSecond: flags.rate }, interrupt.signal, tell));
+      : upgrade(
+          { ...chaosOptions, seed, checkout, perSecond: flags.rate },
+          interrupt.signal,
+          tell,
+        ));
     if (flags.history !== undefined) writeFileSync(flags.history, toJsonLines(result.history));
     console.log(describeRun(result));
     if (!isClean(result)) {
@@ -146,10 +150,10 @@ try {
 
 async function withFaults(seed: number): Promise<ChaosResult> {
   await using cluster = await (ownHost
-    ? HostedCluster.start(wish, ownHost)
-    : startLocalCluster(wish));
+    ? HostedCluster.start(chaosOptions, ownHost)
+    : startLocalCluster(chaosOptions));
   // The `await` keeps the cluster from being disposed of before the run ends.
-  return await chaos({ ...wish, seed }, cluster, interrupt.signal, tell);
+  return await chaos({ ...chaosOptions, seed }, cluster, interrupt.signal, tell);
 }
 
 function tell(line: string): void {

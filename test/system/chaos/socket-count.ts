@@ -53,7 +53,7 @@ export class SocketCount {
     return `at most ${each((host) => this.#most.get(host))}; dialled ${each((host) => host.connections.dialled)}`;
   }
 
-  /** What shows, within a while, that the hosts are not at rest. */
+  /** Observes the hosts for a while, and describes any sign that they are not idle. */
   async #unrest(): Promise<string[]> {
     const before = this.#hosts.map(({ connections }) => connections.dialled);
     await sleep(QUIET_MS);

@@ -66,7 +66,7 @@ export class SteadyLoad {
     }
   }
 
-  /** By turns: an SDK that adds by compare-and-set can lose to the other until its timeout. */
+  /** The SDKs take turns, because one that adds by compare-and-set can keep losing to the other. */
   async #add(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       const kv = this.#connections[this.#added % this.#connections.length] as Kv<string>;

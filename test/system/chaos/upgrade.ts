@@ -7,42 +7,44 @@ import { loadModule } from '../../released/releases.js';
 import { createStream } from '../../sim/world/seed.js';
 import { kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
-import { chaos, type ChaosResult, type ChaosWish, type Play } from './chaos.js';
+import { chaos, type ChaosResult, type ChaosOptions, type Scenario } from './chaos.js';
 import { startLocalCluster } from './local-cluster.js';
 import { Bank } from './bank.js';
 import { SteadyLoad } from './steady-load.js';
 import { runClosedLoop } from '../../../cli/commands/bench/load.js';
 
-export interface UpgradeWish extends ChaosWish {
+export interface UpgradeOptions extends ChaosOptions {
   /** The folder in which the earlier release is built. */
   readonly checkout: string;
-  /** Operations a second of the steady load. */
+  /** Operations per second of the steady load. */
   readonly perSecond: number;
 }
 
 export interface UpgradeResult extends ChaosResult {
-  /** The steady load before the first restart, and from then until the upgrade is final. */
+  /**
+   * The latencies of the steady load before the first restart, and from then until finalization.
+   */
   readonly quiet: LatencySummary;
   readonly upgrading: LatencySummary;
 }
 
 /**
- * Starts a cluster of an earlier release under load. Upgrades two nodes, takes the first of them
- * back, upgrades the rest, and finalizes. Each mixture of releases serves for `gapMs`.
+ * Starts a cluster of an earlier release under load. Upgrades two nodes, downgrades the first of
+ * them, upgrades the rest, and finalizes. Each mixture of releases serves for `gapMs`.
  */
 export async function upgrade(
-  wish: UpgradeWish,
+  chaosOptions: UpgradeOptions,
   signal: AbortSignal,
   tell: (line: string) => void,
 ): Promise<UpgradeResult> {
-  const { checkout, gapMs } = wish;
+  const { checkout, gapMs } = chaosOptions;
   const earlier = await loadModule<typeof today>(checkout, 'src/index.js');
   const [quiet, upgrading] = [new Latencies(), new Latencies()];
   const pause = () => sleep(gapMs, undefined, { signal });
 
-  await using cluster = await startLocalCluster(wish, kvctlOf(checkout));
+  await using cluster = await startLocalCluster(chaosOptions, kvctlOf(checkout));
   const { at, ids, endpoints } = cluster;
-  const play: Play = async (problem) => {
+  const scenario: Scenario = async (problem) => {
     await using oldSdk = await earlier.connect({ endpoints });
     await using newSdk = await today.connect({ endpoints });
     const load = new SteadyLoad([oldSdk, newSdk], problem);
@@ -52,18 +54,18 @@ export async function upgrade(
       await newSdk.put('warm/new', '');
       await Promise.all([oldSdk.get('warm/new'), newSdk.get('warm/old')]);
     };
-    await runClosedLoop(warmUp, 64, { operations: wish.perSecond, durationMs: Infinity });
+    await runClosedLoop(warmUp, 64, { operations: chaosOptions.perSecond, durationMs: Infinity });
     const over = new AbortController();
-    const running = load.run(wish.perSecond, over.signal);
+    const running = load.run(chaosOptions.perSecond, over.signal);
     // Release 0.1.0 has no transactions.
     const bank = 'transaction' in oldSdk ? await Bank.open(endpoints, problem, earlier) : undefined;
-    const banking = bank?.run(wish.seed, () => !over.signal.aborted);
+    const banking = bank?.run(chaosOptions.seed, () => !over.signal.aborted);
     try {
       await pause();
       load.latencies = quiet;
       await pause();
       load.latencies = upgrading;
-      const [a = '', b = '', c = ''] = createStream(wish.seed, 'upgrade').shuffled(ids);
+      const [a = '', b = '', c = ''] = createStream(chaosOptions.seed, 'upgrade').shuffled(ids);
       const steps = [
         [a, ROOT],
         [b, ROOT],
@@ -89,6 +91,6 @@ export async function upgrade(
     }
   };
 
-  const result = await chaos({ ...wish, play }, cluster, signal, tell);
+  const result = await chaos({ ...chaosOptions, scenario }, cluster, signal, tell);
   return { ...result, quiet: quiet.summary(), upgrading: upgrading.summary() };
 }

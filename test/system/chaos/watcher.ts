@@ -19,9 +19,9 @@ export class ChaosWatcher implements WatchLog {
 
   constructor(
     readonly prefix: string,
-    /** After so many changes it leaves its watch, and continues from the last token. */
+    /** After this many changes, it closes its watch and resumes from the last token. */
     private readonly leavesAfter: number,
-    /** From when on, in the time of the history, resolved timestamps come from right clocks. */
+    /** The time in the history from which resolved timestamps come from correct clocks. */
     private readonly trustedFromMs: () => number,
   ) {}
 
@@ -64,7 +64,8 @@ export class ChaosWatcher implements WatchLog {
         tombstone: true,
         value: undefined,
       }));
-    // The history has no transfers and no bulk writes, so it cannot tell which values they have written.
+    // The history has no transfers and no bulk writes, so it cannot tell which values they have
+    // written.
     return checkWatch(this, history, { stored: [...stored, ...deletes], dropped }).filter(
       ({ law, key }) =>
         !(

@@ -8,7 +8,7 @@ const SOURCE = join(ROOT, 'test/system/disk/faulty-disk.c');
 const SECTOR_BYTES = 512;
 
 export interface DiskFault {
-  /** With `-once`, the fault ends when it has struck. */
+  /** With `-once`, the fault ends after it has failed one call. */
   readonly kind: `${'open' | 'write' | 'sync'}${'' | '-once'}` | 'capacity' | 'sector' | 'stall';
   /** A part of the names of the files, or `#` and the number of an inode. Default: all files. */
   readonly files?: string;
@@ -52,14 +52,16 @@ export class FaultyDisk {
     this.#beginJournal();
   }
 
-  /** Replaces the fault in force. Without one, the disk is well again. */
+  /** Replaces the fault in force. Without an argument, the disk works again. */
   set(fault?: DiskFault): void {
     const text = fault ? `${fault.kind} ${fault.files ?? '*'} ${fault.value}` : '';
     fs.writeFileSync(join(this.#control, 'next'), text);
     fs.renameSync(join(this.#control, 'next'), join(this.#control, 'fault'));
   }
 
-  /** Makes a page of a file unreadable. As on a real disk, a copy that takes its name is readable. */
+  /**
+   * Makes a page of a file unreadable. As on a real disk, a copy that takes its name is readable.
+   */
   loseSector(name: string, page: number): void {
     const { ino } = fs.statSync(join(this.folder, name));
     this.set({ kind: 'sector', files: `#${ino}`, value: page });
@@ -147,7 +149,7 @@ export class FaultyDisk {
   }
 }
 
-/** Spoils what lies behind the first `synced` bytes of a file. */
+/** Damages the data after the first `synced` bytes of a file. */
 function tear(path: string, synced: number, stream: Stream): void {
   const { size } = fs.statSync(path);
   if (size <= synced) return;

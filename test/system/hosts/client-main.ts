@@ -1,6 +1,6 @@
 // Usage: node client-main.js OPTIONS_AS_JSON
 //
-// Writes and reads without end. Answers each line of its input with a line that says how it goes.
+// Writes and reads without end. Answers each line of its input with a line about its state.
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from '../../../src/index.js';

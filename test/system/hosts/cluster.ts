@@ -57,7 +57,9 @@ export class HostedNode {
     }
   }
 
-  /** The sum of the samples of a metric. With `label`, of those that have this text in their labels. */
+  /**
+   * The sum of the samples of a metric. With `label`, of those that have this text in their labels.
+   */
   async metric(name: string, label = ''): Promise<number> {
     const text = await this.host.sh(`curl --silent http://localhost:${METRICS_PORT}/metrics`);
     const samples = text.matchAll(new RegExp(`^${name}\\{.*${label}.*\\} (\\S+)$`, 'gm'));

@@ -26,7 +26,9 @@ export interface Confinement {
   readonly mounts: readonly { folder: string; at: string; isReadOnly?: boolean | undefined }[];
 }
 
-/** A root folder with only the system's programs, Node.js and the package, as a runtime makes it. */
+/**
+ * A root folder with only the system's programs, Node.js and the package, as a runtime makes it.
+ */
 export class Container {
   private constructor(
     readonly host: Host,

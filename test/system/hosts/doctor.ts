@@ -1,11 +1,11 @@
 import type { Program } from './program.js';
 
-/** These depend on the machine, and on how busy it is. */
-const OF_THE_MACHINE = /^(?:loop-blocked|disk-slow|disk-full|inodes-low|memory-low)$/;
+/** Findings that depend on the test machine and its load. */
+const MACHINE_DEPENDENT = /^(?:loop-blocked|disk-slow|disk-full|inodes-low|memory-low)$/;
 
 /**
- * What a run of `kvctl doctor -o json` finds. The first round trips of a node include the time that
- * its peers need to start, so they count only with `checksLatency`.
+ * Returns the findings of a run of `kvctl doctor -o json`. A node's first round trips include the
+ * startup time of its peers, so `network-slow` counts only with `checksLatency`.
  */
 export async function troublesIn(
   doctor: Program,
@@ -15,7 +15,7 @@ export async function troublesIn(
   if (doctor.stdout === '') throw new Error(doctor.stderr);
   const { findings } = JSON.parse(doctor.stdout) as { findings: { trouble: string }[] };
   return findings
-    .filter(({ trouble }) => !OF_THE_MACHINE.test(trouble))
+    .filter(({ trouble }) => !MACHINE_DEPENDENT.test(trouble))
     .filter(({ trouble }) => checksLatency || trouble !== 'network-slow')
     .map((each) => JSON.stringify(each));
 }

@@ -60,7 +60,10 @@ export class Host {
     return this.start([process.execPath, KVCTL, ...args]);
   }
 
-  /** Asks from this host until the answer is a success. One process does, since each start is costly. */
+  /**
+   * Asks from this host until the answer is a success. One process does, since each start is
+   * costly.
+   */
   async untilHttpOk(url: string, withinMs = 45_000): Promise<void> {
     const retry = `--retry 1000 --retry-all-errors --retry-delay 1 --retry-max-time ${withinMs / 1_000}`;
     await this.sh(`curl --silent --show-error --globoff --fail --max-time 2 ${retry} '${url}'`);

@@ -30,14 +30,15 @@ const FAMILIES = {
 } as const;
 
 /** Ends a fault. */
-export type Mend = () => Promise<void>;
+export type EndFault = () => Promise<void>;
 
 /**
- * Hosts around a router, which is also their name server and makes all faults. Each host has a
- * subnet, so a fault follows it to a new address. No packet can leave for the machine's own network.
+ * Hosts around a router, which is also their name server and injects all faults. Each host has a
+ * subnet, so a fault follows it to a new address. No packet can leave for the machine's own
+ * network.
  */
 export class Network implements AsyncDisposable {
-  /** For files of the hosts, which all see it. It is removed with the network. */
+  /** A folder that all hosts see. It is removed with the network. */
   readonly folder = tempFolder();
   readonly #hosts: Host[] = [];
   readonly #names = new Map<string, readonly Host[]>();
@@ -47,8 +48,8 @@ export class Network implements AsyncDisposable {
   #reloading: Promise<void> = Promise.resolve();
   #loadedNames = '';
   #moves = 0;
-  /** Each connection is marked with the value that this had when it was dialled. */
-  #epoch = 1;
+  /** The router tags each new connection with this number, so that a rule can match older ones. */
+  #generation = 1;
 
   private constructor(
     readonly router: Host,
@@ -99,7 +100,9 @@ export class Network implements AsyncDisposable {
     return host;
   }
 
-  /** Lays a cable between two hosts, which no fault touches. Returns the address of `to` on it. */
+  /**
+   * Links two hosts directly, out of reach of all faults. Returns the address of `to` on that link.
+   */
   async cable(from: Host, to: Host): Promise<string> {
     const subnet = this.#subnetOf(to);
     await from.sh(`
@@ -120,31 +123,33 @@ export class Network implements AsyncDisposable {
     await this.#publishNames();
   }
 
-  /** Gives the host a new address. What is sent to the old one is lost without a word. */
+  /** Gives the host a new address. Packets to the old address are silently dropped. */
   async move(host: Host): Promise<void> {
     await this.#setAddress(host, 2 + (this.#moves++ % (GATEWAY - 2)));
     await this.#publishNames();
   }
 
   /** Silently drops all packets from others to a host, but not those that it sends. */
-  deafen(host: Host, others: readonly Host[]): Promise<Mend> {
+  deafen(host: Host, others: readonly Host[]): Promise<EndFault> {
     return this.#addRule(`${this.#match('saddr', others)} ${this.#match('daddr', [host])} drop`);
   }
 
   /** Silently drops all packets between a host and others. Default: all others. */
-  cut(host: Host, others: readonly Host[] = this.#hosts): Promise<Mend> {
+  cut(host: Host, others: readonly Host[] = this.#hosts): Promise<EndFault> {
     return this.#addRule(this.#between(host, others, 'drop'));
   }
 
   /** Drops this share of the packets from and to a host. */
-  lose(host: Host, percent: number): Promise<Mend> {
+  lose(host: Host, percent: number): Promise<EndFault> {
     const some = `numgen random mod 100 < ${percent} drop`;
     return this.#addRule(this.#between(host, this.#hosts, some));
   }
 
-  /** As a NAT that has lost its table: the host's connections go silent, and new ones work. */
-  forgetConnections(host: Host): Promise<Mend> {
-    const old = `meta l4proto tcp ct mark < ${++this.#epoch} drop`;
+  /**
+   * Imitates a NAT that has lost its table: drops the packets of the host's existing connections.
+   */
+  forgetConnections(host: Host): Promise<EndFault> {
+    const old = `meta l4proto tcp ct mark < ${++this.#generation} drop`;
     return this.#addRule(this.#between(host, this.#hosts, old));
   }
 
@@ -153,7 +158,7 @@ export class Network implements AsyncDisposable {
     host: Host,
     roundTripMs: number,
     others = this.#hosts.filter((other) => other !== host),
-  ): Promise<Mend> {
+  ): Promise<EndFault> {
     const table = await this.#delayTable(roundTripMs / 2);
     const way = (from: Host, to: Host): string =>
       `iif host${this.#subnetOf(from)} to ${this.#prefixOf(to)} lookup ${table}`;
@@ -235,7 +240,7 @@ export class Network implements AsyncDisposable {
     return table;
   }
 
-  async #addRule(text: string): Promise<Mend> {
+  async #addRule(text: string): Promise<EndFault> {
     const rule = { text };
     this.#rules.add(rule);
     await this.#applyRules();
@@ -251,7 +256,7 @@ export class Network implements AsyncDisposable {
         chain forward {
           type filter hook forward priority 0
           iifname "delay*" accept
-          tcp flags & (syn | ack) == syn ct mark set ${this.#epoch}
+          tcp flags & (syn | ack) == syn ct mark set ${this.#generation}
           ${[...this.#rules].map(({ text }) => text).join('\n')}
         }
         chain output {

@@ -42,7 +42,7 @@ export class Program {
     this.#child.stdin.write(text);
   }
 
-  /** Waits until it has written `text`. Throws if it ends without. */
+  /** Waits until it has written `text`. Throws if it ends first. */
   async says(text: string, withinMs?: number): Promise<this> {
     let isOver = false;
     void this.ended.then(() => (isOver = true));

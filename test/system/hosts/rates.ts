@@ -1,15 +1,15 @@
 // Usage: node dist/test/system/hosts/rates.js KEYS VALUE_BYTES ROUND_TRIP_MS...
 //
-// Prints how many keys a second the work that moves data in bulk reaches at each distance.
+// Prints the keys per second of each kind of bulk transfer, at each round-trip time.
 import { randomBytes } from 'node:crypto';
 import { cpSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { HostedNode, PORT, startNodes } from './cluster.js';
 import type { Host } from './host.js';
-import { Network, type Mend } from './network.js';
+import { Network, type EndFault } from './network.js';
 
-/** Each look costs a process, which would slow down what is measured. */
+/** Each poll starts a process, so frequent polls would slow down what is measured. */
 const LOOK_MS = 100;
 
 const [keys = 100_000, valueBytes = 100, ...distances] = process.argv.slice(2).map(Number);
@@ -22,7 +22,7 @@ async function printRatesAt(roundTripMs: number): Promise<void> {
   const [near, far] = [await network.add('near'), await network.add('far')];
   const joining = { QUORATE_MEMBERS: '', QUORATE_SEEDS: n1.endpoint };
   const n4 = new HostedNode(await network.add('n4'), inFolder('n4'), joining);
-  const setApart = async (host: Host, others: HostedNode[]): Promise<Mend | undefined> =>
+  const setApart = async (host: Host, others: HostedNode[]): Promise<EndFault | undefined> =>
     roundTripMs > 0
       ? network.delay(
           host,

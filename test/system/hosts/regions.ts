@@ -4,7 +4,7 @@ import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
 import { HostedNode } from './cluster.js';
 import type { Host } from './host.js';
-import type { Mend, Network } from './network.js';
+import type { EndFault, Network } from './network.js';
 import type { Program } from './program.js';
 
 const LOAD_MAIN = built('test/system/hosts/region-load-main.js');
@@ -97,11 +97,12 @@ export class TwoRegions {
   }
 
   /** Silently drops all packets between the regions. */
-  async cut(): Promise<Mend> {
-    const mends: Mend[] = [];
-    for (const host of this.east.hosts) mends.push(await this.network.cut(host, this.west.hosts));
+  async cut(): Promise<EndFault> {
+    const faultEnders: EndFault[] = [];
+    for (const host of this.east.hosts)
+      faultEnders.push(await this.network.cut(host, this.west.hosts));
     return async () => {
-      for (const mend of mends) await mend();
+      for (const endFault of faultEnders) await endFault();
     };
   }
 

@@ -114,8 +114,8 @@ test('a chaos run reports a planted assertion failure that no client sees, altho
   vi.unstubAllEnvs();
   const noFaults = { operations: 0, rounds: 0, faultMs: 0, gapMs: 0, withinMs: 0, maxSkewMs: 100 };
   const keys = { epochOperations: 500, hotKeys: 1, coolKeys: 1 };
-  const play = (): Promise<void> => cluster.kill(['n2']);
-  const chaosOptions = { ...noFaults, seed: 1, clients: 1, thinkMs: 50, keys, play };
+  const scenario = (): Promise<void> => cluster.kill(['n2']);
+  const chaosOptions = { ...noFaults, seed: 1, clients: 1, thinkMs: 50, keys, scenario };
   const { problems } = await chaos(chaosOptions, cluster, new AbortController().signal, () => {});
   expect(problems).toEqual([expect.stringMatching(/^n2 failed an assertion: .*planted/)]);
 });

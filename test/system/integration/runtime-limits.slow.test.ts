@@ -28,7 +28,9 @@ const DYNAMIC_LOADER = /\/\S*\/ld-linux\S*/.exec(readProcFile('maps'))?.[0];
 
 const succeeds = (script: string): boolean => spawnSync('sh', ['-c', script]).status === 0;
 
-/** A soft limit that needs no control group. Only newer versions of Node.js size their heap by it. */
+/**
+ * A soft limit that needs no control group. Only newer versions of Node.js size their heap by it.
+ */
 const SOFT_LIMIT = 'ulimit -S -d 1000000';
 const seesSoftLimit = succeeds(
   `${SOFT_LIMIT}; '${process.execPath}' -e 'process.exit(process.constrainedMemory() - 1024e6 && 1)'`,

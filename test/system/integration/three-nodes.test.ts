@@ -110,7 +110,8 @@ describe('three nodes, each a process of its own', () => {
     const keys = Array.from({ length: 30 }, (_, i) => `pause/${i}`);
     const { hedgedRequests } = kv.cluster();
     const n3 = cluster.node('n3');
-    // On a busy machine, long round trips can make n3 count as lagging or far. It would then get no request.
+    // On a busy machine, long round trips can make n3 count as lagging or far. It would then get no
+    // request.
     await eventually(
       'n3 is in use',
       () =>

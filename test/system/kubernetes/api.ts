@@ -16,7 +16,9 @@ export class ApiError extends Error {
   }
 }
 
-/** A client for `kubectl proxy`, whose Unix socket is reachable from outside its network namespace. */
+/**
+ * A client for `kubectl proxy`, whose Unix socket is reachable from outside its network namespace.
+ */
 export class Api {
   constructor(private readonly socketPath: string) {}
 
@@ -32,7 +34,9 @@ export class Api {
     yield* createInterface({ input: await this.#open('GET', path) });
   }
 
-  /** Reports all objects at `path` and then every change, one at a time. Throws when the watch ends. */
+  /**
+   * Reports all objects at `path` and then every change, one at a time. Throws when the watch ends.
+   */
   async *watch<T>(path: string): AsyncGenerator<Change<T>> {
     // By default, the server may end a watch after half an hour.
     const query = 'watch=true&resourceVersion=0&timeoutSeconds=86400';

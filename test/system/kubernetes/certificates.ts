@@ -15,7 +15,9 @@ interface Certificate {
 
 const CREATE = 'openssl req -x509 -noenc -newkey ec -pkeyopt ec_paramgen_curve:P-256 -days 90';
 
-/** Stands in for cert-manager: creates a Secret for each Certificate in the manifests, with OpenSSL. */
+/**
+ * Stands in for cert-manager: creates a Secret for each Certificate in the manifests, with OpenSSL.
+ */
 export async function issueCertificates(operator: Operator, manifests: string): Promise<void> {
   await operator.run(`${CREATE} -days 3650 -subj /CN=CA -keyout ca.key -out ca.crt`);
   for (const document of parseAllDocuments(manifests)) {

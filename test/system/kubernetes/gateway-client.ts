@@ -11,7 +11,9 @@ const PRINT_STATUS = `
   const [, url, token] = process.argv;
   fetch(url, { headers: { authorization: 'Bearer ' + token } }).then(({ status }) => console.log(String(status)));`;
 
-/** A client of the gateways' Service, with a token and the certificate from the operator's folder. */
+/**
+ * A client of the gateways' Service, with a token and the certificate from the operator's folder.
+ */
 export class GatewayClient {
   constructor(
     private readonly host: Host,

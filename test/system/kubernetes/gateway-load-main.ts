@@ -17,7 +17,7 @@ export interface LoadState {
   readonly failures: string[];
 }
 
-/** One keep-alive client for each. The slow ones leave their connections idle. */
+/** The pause of each keep-alive client. Long pauses leave a connection idle. */
 const PAUSES_MS = [10, 10, 10, 10, 50, 50, 300, 1_500];
 /** One more client opens a connection for each request, so that it reaches every endpoint. */
 const RECONNECT_PAUSE_MS = 50;

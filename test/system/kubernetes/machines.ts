@@ -1,10 +1,12 @@
 import type { Host } from '../hosts/host.js';
-import type { Mend } from '../hosts/network.js';
+import type { EndFault } from '../hosts/network.js';
 import type { Pod } from './pod.js';
 
 /** The tags 1 and 2 of this image both run the current code. */
 export const IMAGE_NAME = 'registry.test/quorate';
-/** It cannot be pulled. Without a tag, the StatefulSet would keep the pull policy Always. */
+/**
+ * An image that cannot be pulled. Without a tag, the StatefulSet would keep the pull policy Always.
+ */
 export const MISSING_IMAGE = 'registry.test/missing:1';
 
 export const ZONE_LABEL = 'topology.kubernetes.io/zone';
@@ -35,9 +37,9 @@ export interface Machines {
   /** What its containers have written, also after the pod is deleted. */
   logOf(pod: Pod): string;
   /** Keeps a node's name at this pod's address, as a DNS cache does. */
-  freezeName(pod: Pod): Promise<Mend>;
+  freezeName(pod: Pod): Promise<EndFault>;
   /** Drops all packets between a pod and the next one that starts in its namespace. */
-  cutFromNextPod(pod: Pod): Promise<Mend>;
+  cutFromNextPod(pod: Pod): Promise<EndFault>;
   /** Stops a machine for good. It closes no connection, and tells nobody. */
   powerOff(machine: string): Promise<void>;
 }

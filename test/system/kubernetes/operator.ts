@@ -50,7 +50,7 @@ export class Operator {
     );
   }
 
-  /** The same, without gateways and the pods of Jobs. */
+  /** Like `pods`, but without gateways and the pods of Jobs. */
   get nodes(): Pod[] {
     return this.pods.filter(({ object }) => object.metadata.labels?.['app'] === 'quorate');
   }
@@ -66,7 +66,7 @@ export class Operator {
     return pod;
   }
 
-  /** Runs commands from a page, checks their output against it. */
+  /** Runs commands from a page, and compares their output with what the page shows. */
   async follow(steps: readonly Step[]): Promise<void> {
     for (const { command, output, lines = [] } of steps) {
       // On a busy machine, doctor reports slowness and exits with 1. Check its other findings.

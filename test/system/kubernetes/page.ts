@@ -1,3 +1,5 @@
+// Extracts the commands and their expected output from a page of the manual.
+
 export interface Step {
   readonly command: string;
   /** The output that the page shows, if the command is in a `console` block. */

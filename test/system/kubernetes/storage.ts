@@ -5,8 +5,8 @@ import { ZONE_LABEL, ZONES } from './machines.js';
 import type { Claim } from './objects.js';
 
 /**
- * Stands in for a storage driver. Like a cloud's disk, a volume belongs to root, has a lost+found, and
- * can move within the zone that the scheduler selects.
+ * Stands in for a storage driver. Like a cloud's disk, a volume belongs to root, has a lost+found,
+ * and can move within the zone that the scheduler selects.
  */
 export async function provisionVolumes(api: Api, folder: string): Promise<void> {
   await api.send('POST', '/apis/storage.k8s.io/v1/storageclasses', {

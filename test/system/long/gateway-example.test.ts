@@ -14,7 +14,9 @@ import { tempFolder } from '../../support/temp-folder.js';
 import { stepsUnder } from '../kubernetes/page.js';
 import { readPage, startShopCluster } from './gateway-setup.js';
 
-/** Prints each job's receipt. It holds the job until it reads a line, or, if told to, loses the job. */
+/**
+ * Prints each job's receipt. It holds the job until it reads a line, or, if told to, loses the job.
+ */
 const SLOW_WORKER = `
 import logging, sys, worker
 logging.basicConfig(level=logging.INFO, format="%(message)s")

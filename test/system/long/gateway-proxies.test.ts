@@ -170,8 +170,8 @@ async function startSite(program: Program) {
 }
 
 /**
- * Two servers in place of gateways. They never close an idle connection, and they crash on `/crash`:
- * after they have read the request, they close its connection.
+ * Two servers in place of gateways. They never close an idle connection, and they crash on
+ * `/crash`: after they have read the request, they close its connection.
  */
 async function startStubs() {
   const ports = takePorts(2);

@@ -13,13 +13,15 @@ import { stepsUnder, type Step } from '../kubernetes/page.js';
 
 export const readPage = (path: string): string => readFileSync(join(ROOT, path), 'utf8');
 
-/** Runs a script of bash that may call `kvctl`, and returns its stdout. Throws if a command fails. */
+/**
+ * Runs a script of bash that may call `kvctl`, and returns its stdout. Throws if a command fails.
+ */
 export async function runShell(script: string, cwd: string): Promise<string> {
   const kvctl = `kvctl() { '${process.execPath}' '${KVCTL}' "$@"; }`;
   return (await promisify(execFile)('bash', ['-ec', `${kvctl}\n${script}`], { cwd })).stdout;
 }
 
-/** Joins the steps to one script, whose output has a NUL after that of each step. */
+/** Joins the steps into one script, which prints a NUL after the output of each step. */
 export function joinSteps(steps: readonly Step[]): string {
   return steps.map(({ command }) => `${command}\nprintf '\\0'\n`).join('');
 }

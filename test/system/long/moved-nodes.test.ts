@@ -167,7 +167,9 @@ test('a node that was added, and has only seeds, can move together with the firs
   await untilKvctlSucceeds(7, 'get key --consistency ALL');
 });
 
-/** Starts a node of a cluster that began with n1 alone. The other nodes have n1 as their only seed. */
+/**
+ * Starts a node of a cluster that began with n1 alone. The other nodes have n1 as their only seed.
+ */
 function launchGrown(
   id: string,
   place: number,

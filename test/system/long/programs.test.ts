@@ -15,7 +15,9 @@ const SEED_COUNT = 50;
 
 const runnerOf = (ref: string) => runProgram.bind(undefined, builtCheckout(ref));
 
-/** Names the program's parts, such as `trickle scan` or `held lock`, in the order of its results. */
+/**
+ * Names the program's parts, such as `trickle scan` or `held lock`, in the order of its results.
+ */
 function titlesOf({ callers, holders }: SeededProgram): string[] {
   return [
     ...callers.map(({ pace, kind }) => `${pace} ${kind}`),
@@ -23,7 +25,9 @@ function titlesOf({ callers, holders }: SeededProgram): string[] {
   ];
 }
 
-/** Returns the first seed whose program has `cause`, and in which 0.10.0 breaks all of `victims`. */
+/**
+ * Returns the first seed whose program has `cause`, and in which 0.10.0 breaks all of `victims`.
+ */
 async function findRegression(
   cause: RegExp,
   victims: readonly RegExp[],

@@ -35,7 +35,9 @@ import { askAs, settingsFor } from '../../support/unary-calls.js';
 const LOAD_DEPENDENT_ALERTS = ['Slow', 'DiskSlow', 'Overloaded'];
 const RELEASE_0_1_0 = '4bc9043';
 const KEY = Buffer.from('k');
-/** A preloaded module: SIGWINCH fills the node's heap, and SIGUSR2 moves its clocks an hour forward. */
+/**
+ * A preloaded module: SIGWINCH fills the node's heap, and SIGUSR2 moves its clocks an hour forward.
+ */
 const HARDSHIP = builtUrl('test/features/observability/hardship.js');
 
 const firing = (name: string) => `ALERTS{alertstate="firing",alertname="Quorate${name}"}`;

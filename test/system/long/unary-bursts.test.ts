@@ -17,8 +17,8 @@ import { tempFolder } from '../../support/temp-folder.js';
 // Loads a small node from three gRPC libraries, with the packages that .ci/run names.
 //
 // Each program of unary-bursts/ takes ENDPOINT CONNECTIONS POLLS PUTS REQUEST. On each connection,
-// it starts that many long polls and then that many puts, all at once. REQUEST is that of the polls,
-// in hex. When the puts have ended, it prints how many calls have had each result.
+// it starts that many long polls and then that many puts, all at once. REQUEST is that of the
+// polls, in hex. When the puts have ended, it prints how many calls have had each result.
 
 const BUDGET_MIB = 192;
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';

@@ -5,7 +5,7 @@ import { expect } from 'vitest';
 import { eventually } from '../../../support/eventually.js';
 import { ROOT } from '../../../support/paths.js';
 import type { Host } from '../../hosts/host.js';
-import type { Mend } from '../../hosts/network.js';
+import type { EndFault } from '../../hosts/network.js';
 import type { Program } from '../../hosts/program.js';
 import type { Kubernetes } from '../kubernetes.js';
 import { SPARE_MACHINE, ZONE_LABEL, ZONES, type Machines } from '../machines.js';
@@ -72,13 +72,13 @@ export class Kubelets implements Machines {
     return [...(this.#logs.get(pod)?.values() ?? [])].flat().join('\n');
   }
 
-  async freezeName({ address, name, namespace }: Pod): Promise<Mend> {
+  async freezeName({ address, name, namespace }: Pod): Promise<EndFault> {
     const record = `${address} ${name}.quorate.${namespace}.svc.cluster.local\n`;
     writeFileSync(this.#frozenNamesFile, record);
     return async () => writeFileSync(this.#frozenNamesFile, '');
   }
 
-  async cutFromNextPod(pod: Pod): Promise<Mend> {
+  async cutFromNextPod(pod: Pod): Promise<EndFault> {
     const { host } = this.#machine(pod.machine);
     const peers = [...this.kubernetes.pods.values()].filter(
       ({ namespace, address }) => namespace === pod.namespace && address,

@@ -1,6 +1,6 @@
 import { ROOT } from '../../../support/paths.js';
 import type { Host } from '../../hosts/host.js';
-import type { Mend } from '../../hosts/network.js';
+import type { EndFault } from '../../hosts/network.js';
 import type { Kubernetes } from '../kubernetes.js';
 import { ZONE_LABEL, ZONES, type Machines } from '../machines.js';
 import type { EndpointSlice, Secret } from '../objects.js';
@@ -58,7 +58,7 @@ export class StandIn implements Machines {
     return this.#runners.get(pod.object.metadata.uid)?.log ?? '';
   }
 
-  async freezeName(pod: Pod): Promise<Mend> {
+  async freezeName(pod: Pod): Promise<EndFault> {
     const name = `${pod.name}.quorate.${pod.namespace}.svc`;
     this.#frozenNames.add(name);
     return () => {
@@ -67,13 +67,13 @@ export class StandIn implements Machines {
     };
   }
 
-  async cutFromNextPod(pod: Pod): Promise<Mend> {
+  async cutFromNextPod(pod: Pod): Promise<EndFault> {
     const { host } = this.#runners.get(pod.object.metadata.uid) as PodRunner;
-    let mend: Mend | undefined;
+    let endFault: EndFault | undefined;
     this.#beforeStart.set(pod.namespace, async (next) => {
-      mend ??= await this.kubernetes.network.cut(next, [host]);
+      endFault ??= await this.kubernetes.network.cut(next, [host]);
     });
-    return async () => mend?.();
+    return async () => endFault?.();
   }
 
   async powerOff(machine: string): Promise<void> {

@@ -1,4 +1,5 @@
-// A load of unary calls from grpc-js. ../unary-bursts.test.ts describes the arguments and the output.
+// A load of unary calls from grpc-js. ../unary-bursts.test.ts describes the arguments and the
+// output.
 
 import { readFileSync } from 'node:fs';
 import { setImmediate } from 'node:timers/promises';
@@ -44,6 +45,7 @@ for (const [c, client] of clients.entries()) {
   for (let i = 0; i < polls; i++) void call(client, 'Changes', poll);
   for (let i = 0; i < puts; i++) {
     const key = Buffer.from(`k/${c}/${i}`);
+    // An encoded PutRequest with only a key: 10 is the protobuf tag of field 1.
     calls.push(call(client, 'Put', Buffer.of(10, key.length, ...key)));
   }
   // A node closes the connections of a process that does not respond to its pings.
