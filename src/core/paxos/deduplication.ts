@@ -175,8 +175,8 @@ export function recordRequest(
 
 /**
  * One pass over a table, from its oldest request to its newest. Call `evictOldest`, `insert` and
- * `moveEvictedToWriterTables` in that order: they share a reader, and each continues where the previous
- * one stopped.
+ * `moveEvictedToWriterTables` in that order: they share a reader, and each continues where the
+ * previous one stopped.
  */
 class TableUpdate {
   readonly #reader: DedupTableReader;

@@ -4,7 +4,7 @@
 // 2. After each disk sync, the group commit calls `onWritten`, which appends the changed keys.
 // 3. `onChange` wakes the watches, which read the new entries from the epoch.
 // 4. `endEpoch` ends the recording if a change may have been missed, or if no watch has needed the
-// recording for an hour.
+//    recording for an hour.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';

@@ -2,7 +2,7 @@
 // handshake:
 //
 // 1. On each new connection, the transport exchanges a *greeting*. It reports the peer's cluster id
-// (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
+//    (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
 // 2. `#onConnected` starts the loop `#keepIntroducing`.
 // 3. `#introduce` sends an *introduction*: this node's state, and what it remembers of the peer.
 // 4. Once the peer responds that it is serving, `#servingIncarnation` is set and calls pass.

@@ -28,7 +28,7 @@ interface OwnReplica extends RpcServer {
  *
  * 1. `knows` lists the features that the node's release supports.
  * 2. The first step of finalizing adds features to `needs`. Every member must now support them, so
- * nodes of the old release are rejected.
+ *    nodes of the old release are rejected.
  * 3. The second step adds the same features to `final`. They may now be used.
  *
  * maintenance/finalize.ts sends each step as an RPC to `#handleFinalize`. A node that has missed a

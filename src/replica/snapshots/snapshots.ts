@@ -244,10 +244,10 @@ export class Snapshots {
     // 'forgotten' means that garbage collection may have dropped the decision. A transaction that
     // committed had then written all its values before `decision.horizon`.
     //
-    // - If the horizon is at or before the snapshot time, a majority has those values in the snapshot, so
-    //   the intent can be ignored.
-    // - If the horizon is after the snapshot time, the commit could be on either side of the snapshot time, so
-    //   the snapshot fails.
+    // - If the horizon is at or before the snapshot time, a majority has those values in the
+    //   snapshot, so the intent can be ignored.
+    // - If the horizon is after the snapshot time, the commit could be on either side of that
+    //   time, so the snapshot fails.
     if (decision.kind === 'forgotten' && decision.horizon.wallMs > snapshotMs) {
       throw new Error('the decision of a transaction is no longer known');
     }
