@@ -19,6 +19,7 @@ test('a node that waits for its seeds responds to health checks, warns of odd se
   onTestFinished(async () => {
     await node.stop('SIGKILL');
   });
+  // Three odd settings: one that --data overrides, a misspelled one, and a lot of memory.
   node.launch('QUORATE_DATA=elsewhere QUORATE_SEED=x QUORATE_MEMORY=64GiB exec "$@"');
   await eventually('the node looks for its seeds', () => node.log.includes('members.seeking'));
 
@@ -29,6 +30,7 @@ test('a node that waits for its seeds responds to health checks, warns of odd se
   expect(node.log).toContain('node.stopped');
   expect(node.log).toContain(`the data folder is ${data}`);
   expect(node.log).toContain('may use up to 64.0 GiB of memory');
+  // The node gives this advice only on a machine with less than those 64 GiB.
   expect(node.log.includes('Lower --memory')).toBe(memoryLimitBytes() < 2 ** 36);
   expect(node.log).toContain('--data overrides QUORATE_DATA');
   expect(node.log).toContain('QUORATE_SEED is not a known setting');
@@ -37,20 +39,21 @@ test('a node that waits for its seeds responds to health checks, warns of odd se
 test('if the metrics port is in use, a node says so, unless its folder is locked too', async () => {
   const [port] = await freePorts(1);
   await using cluster = await ProcessCluster.start(1, ['--metrics-port', `${port}`]);
-  const startOn = async (name: string) => {
+  const startOn = async (dataFolder: string) => {
     const args = `--node n1 --members ${cluster.members} --metrics-port ${port}`.split(' ');
-    const node = new NodeProcess('n1', '', [...args, '--data', join(cluster.folder, name)]);
+    const node = new NodeProcess('n1', '', [...args, '--data', join(cluster.folder, dataFolder)]);
     node.launch();
     await eventually('the node says why it ends', () => node.log.includes('error'));
     return [await node.ended(), node.log];
   };
+  // The running node holds the metrics port, and the lock of the folder `n1`.
   expect(await startOn('n1')).toEqual([1, expect.stringContaining('LOCKED')]);
   expect(await startOn('other')).toEqual([1, expect.stringContaining('metrics-port: ')]);
   expect(existsSync(join(cluster.folder, 'other'))).toBe(false);
 });
 
-// Only a full garbage collection frees a closed cursor. With so large a heap, V8 would not start
-// one by itself.
+// Only a full garbage collection frees a closed LevelDB cursor. With the initial heap of 1 GiB
+// below, V8 would not start such a collection by itself.
 test('a node starts a full garbage collection after it has closed many cursors', async () => {
   await using cluster = await ProcessCluster.start(1);
   const node = cluster.node('n1');
@@ -61,6 +64,7 @@ test('a node starts a full garbage collection after it has closed many cursors',
   // A node would answer the scans from memory if the value were small enough for its cache.
   await kv.put('key', 'v'.repeat(MAX_RECORD_BYTES));
   node.log = '';
+  // Makes 3,200 scans, each of a different range.
   for (let round = 0; round < 100; round++) {
     const ranges = Array.from({ length: 32 }, (_, at) => ({ gte: `${round} ${at}` }));
     await Promise.all(ranges.map((range) => kv.scan(range)[Symbol.asyncIterator]().next()));
@@ -87,7 +91,8 @@ test('a node says if a preloaded module has left it few threads, and its advice 
   await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
   const node = cluster.node();
   const agent = join(cluster.folder, 'agent.cjs');
-  // As on Node.js 20, the node cannot execute itself again.
+  // The call of `stat` starts libuv's thread pool before the node can set its size. Without
+  // `execve`, as on Node.js 20, the node cannot correct that by executing itself again.
   writeFileSync(agent, "delete process.execve; require('node:fs').stat('.', () => {});");
   const startWith = async (environment: string): Promise<string> => {
     node.log = '';

@@ -8,6 +8,7 @@ import { KVCTL, kvctlOk, startKvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
+/** Starts a server with kvctl. It must ignore the three signals, and stop cleanly on SIGTERM. */
 async function expectToSurviveSignals(args: string): Promise<void> {
   const { child, output, ended } = startKvctl(args);
   onTestFinished(() => void child.kill('SIGKILL'));
@@ -19,6 +20,7 @@ async function expectToSurviveSignals(args: string): Promise<void> {
   const path = args.includes('gateway') ? '/health/ready' : '/';
   expect((await fetch(new URL(path, output.stdout.trim()))).status).toBe(200);
   child.kill('SIGTERM');
+  // By default, SIGUSR1 makes Node.js start its debugger.
   expect(await ended).toMatchObject({ code: 0, stderr: expect.not.stringMatching(/debugger/i) });
 }
 

@@ -1,4 +1,9 @@
 // Runs the serverless function of the SDK guide in processes that are frozen, cut off and killed.
+// The function, `handler`, puts a key. SIGSTOP freezes a process, and its next `run` resumes it.
+//
+// Each process reaches the nodes through TCP proxies. `proxy.dials` counts the connections that a
+// proxy has accepted, and `proxy.forget()` silently drops all traffic of the open ones, as a NAT
+// may.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -39,6 +44,7 @@ async function startInstance() {
   const routes = proxies.map(({ targets, endpoint }) =>
     `${targets[0]}=${endpoint}`.replaceAll('127.0.0.1:', ''),
   );
+  // This preloaded module redirects connections from each node's port to its proxy's port.
   const reroute = `${builtUrl('test/bench/speed/reroute.js')}?${routes.join('&')}`;
   const child = spawn(
     process.execPath,
@@ -89,6 +95,8 @@ test('an awaited write survives a kill, and one that is not awaited is lost', as
 
 test('a connection keeps its process running until close() is called', async () => {
   const { child, run } = await startInstance();
+  // The timer is unreferenced, so it fires only if the connection keeps the process running. The
+  // arbitrary exit code shows that it has fired.
   await run('void setTimeout(() => { process.exitCode = 7; kv.close(); }, 1000).unref()');
   child.stdin.end();
   expect(await once(child, 'exit')).toEqual([7, null]);
@@ -143,6 +151,7 @@ test('a frozen process loses its lock', async () => {
     await run("kv.lock('a', { ttlMs: 2000 }).then((lock) => (globalThis.lock = lock).held)"),
   ).toBe(true);
   child.kill('SIGSTOP');
+  // This waits until the lock of the frozen process has expired.
   await using lock = await kv.lock('a');
   expect([lock.held, await run('lock.held')]).toEqual([true, false]);
 });
@@ -150,6 +159,7 @@ test('a frozen process loses its lock', async () => {
 test('the job of a frozen worker runs again elsewhere', async () => {
   const { child, run } = await startInstance();
   await kv.queue('jobs').add('mail');
+  // The job reports that it has started, and never finishes.
   const handler = '(data) => new Promise(() => started(data))';
   expect(
     await run(`new Promise((started) => kv.queue('jobs').work(${handler}, { leaseMs: 1000 }))`),

@@ -1,5 +1,8 @@
 // The soak benchmark's verdict is published, so its checks must notice wrong data. Each case starts
 // one of its workloads, and then changes the data behind the workload's back.
+//
+// A case has a part of the expected error message, the workload, and the change. `keyOf(n)` and
+// `valueOf(n)` are the nth key and value that a workload writes.
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
@@ -19,14 +22,14 @@ type Case = [
 ];
 
 test.each<Case>([
-  ['holds 999', (kv) => overwrittenKeys(kv, 5), (kv) => kv.put(keyOf(1), valueOf(999))],
-  ['holds nothing', (kv) => overwrittenKeys(kv, 5), (kv) => kv.delete(keyOf(1))],
+  ['holds 999', (kv) => overwrittenKeys(kv, /* count */ 5), (kv) => kv.put(keyOf(1), valueOf(999))],
+  ['holds nothing', (kv) => overwrittenKeys(kv, /* count */ 5), (kv) => kv.delete(keyOf(1))],
   [
     'instead of nothing',
-    (kv) => deletedKeys(kv, 1),
+    (kv) => deletedKeys(kv, /* count */ 1),
     (kv) => kv.put(`churn/${keyOf(0)}`, valueOf(0)),
   ],
-  ['has not expired', (kv) => expiringKeys(kv, 10), (kv) => kv.put('ttl/1', '')],
+  ['has not expired', (kv) => expiringKeys(kv, /* ttlMs */ 10), (kv) => kv.put('ttl/1', '')],
   ['is off by', transfers, (kv) => kv.delete('account/1')],
   ['no job has deleted', jobs, (kv) => kv.put('order/9', '')],
 ])(

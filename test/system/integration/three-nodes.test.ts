@@ -1,3 +1,7 @@
+// The tests share one cluster, and run in order. `kv` is the SDK, which chooses its coordinators,
+// and `client(id)` calls only that node. An error with the outcome `none` means that nothing was
+// written.
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
@@ -51,7 +55,7 @@ describe('three nodes, each a process of its own', () => {
     expect(replicas.filter((replica) => replica.digest !== digest)).toEqual([]);
   });
 
-  test('a killed node loses no acknowledged write', async () => {
+  test('a killed node loses no acknowledged write, and reads repair the writes that it missed', async () => {
     const entries = Array.from({ length: 500 }, (_, i) => [`kill/${i}`, `value ${i}`] as const);
     await kv.putMany(entries, { consistency: 'ALL' });
     const victim = cluster.node('n2');
@@ -61,8 +65,8 @@ describe('three nodes, each a process of its own', () => {
     expect(new Set(await kv.getMany(entries.map(([key]) => key)))).toEqual(new Set(['newer']));
     victim.launch();
     await cluster.ready();
-    const own = await client('n2').scan({ prefix: bytes('kill/'), consistency: 'ONE' });
-    expect(own.entries.length).toBe(500);
+    const onVictim = await client('n2').scan({ prefix: bytes('kill/'), consistency: 'ONE' });
+    expect(onVictim.entries.length).toBe(500);
     // Reads through the restarted node repair the keys that they read.
     expect(
       new Set(
@@ -110,8 +114,8 @@ describe('three nodes, each a process of its own', () => {
     const keys = Array.from({ length: 30 }, (_, i) => `pause/${i}`);
     const { hedgedRequests } = kv.cluster();
     const n3 = cluster.node('n3');
-    // On a busy machine, long round trips can make n3 count as lagging or far. It would then get no
-    // request.
+    // On a busy machine, long round trips can make the SDK regard n3 as lagging or far away. The
+    // SDK would then send n3 no request.
     await eventually(
       'n3 is in use',
       () =>
@@ -155,6 +159,7 @@ describe('three nodes, each a process of its own', () => {
   test('a node with a wrong clock coordinates only reads until its clock is right', async () => {
     const unary = client('n1');
     await kv.put('skew', 'before', { consistency: 'ALL' });
+    // Far more than the 500 ms by which clocks may differ.
     await unary.setFaults({ ...NO_FAULT_SETTINGS, skewMs: 5_000 });
     await untilState([cluster.node('n1')], 'quarantined');
     await expect(unary.put(bytes('skew'), bytes('x'))).rejects.toMatchObject({

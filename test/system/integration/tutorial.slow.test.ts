@@ -13,7 +13,7 @@ const VARYING: readonly (readonly [RegExp, string])[] = [
   [/\d{4}-\d\d-\d\dT[\d:.]+Z/g, '<time>'],
   [/ in [\d.]+ m?s\b/g, ' in <duration>'],
   [/ +/g, ' '],
-  // Either of the two nodes may begin the comparison, and may do so for one key at a time.
+  // Either n2 or n3 may log the repair, and may repair the keys together or one at a time.
   [
     /n[23] (info repair.done repaired:) [12] (keys differed from) n[23]/g,
     '<node> $1 <keys> $2 <node>',
@@ -42,6 +42,7 @@ test('each command of the tutorial prints what the page shows', async () => {
   const folder = tempFolder();
   const basePort = await freeBasePort();
   const withFreePorts = (text: string) =>
+    // The page uses the ports 7101 to 7103.
     text.replaceAll(/:710([123])/g, (_, at: string) => `:${basePort + Number(at) - 1}`);
   const env = {
     ...process.env,
@@ -63,7 +64,9 @@ test('each command of the tutorial prints what the page shows', async () => {
   });
 
   const page = withFreePorts(readFileSync('src/client/docs/tutorial.md', 'utf8'));
+  // A step is a line that starts with `$ `, and the output that the page shows below it.
   const steps = [...page.matchAll(/^\$ (.*)\n([^]*?)(?=^\$ |^```)/gm)];
+  // Guards against a pattern that no longer finds the page's commands.
   expect(steps.length).toBeGreaterThan(15);
   for (const [, line = '', shown = ''] of steps) {
     const expected = {

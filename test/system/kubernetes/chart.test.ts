@@ -1,4 +1,8 @@
 // Renders the chart with Helm. These tests need no API server.
+//
+// The chart places pods in the Quorate zones a, b and c. A "real zone" is the zone label of a pod's
+// machine. `check-zones.sh` fails if a real zone is unknown, or holds several Quorate zones of a
+// cell.
 
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -78,6 +82,7 @@ function render(values = '', ...flags: string[]): Resources {
   );
 }
 
+/** Finds the pod spec of a Pod, a CronJob, or any other workload. */
 function podOf(resources: Resources, name: string): Pod {
   const spec = resources[name] as Spec;
   if (name.startsWith('Pod/')) return spec as Spec & Pod;
@@ -347,19 +352,22 @@ test('the value `cells` sets the initial members, whatever the number of pods', 
   const { env } = (render('cells=3,replicas=12')['StatefulSet/quorate'] as Spec).template.spec
     .containers[0];
   const members = env.find(({ name }) => name === 'QUORATE_MEMBERS')?.value?.split(',');
-  // The last character of a member is its zone.
+  // Three cells have nine members. The last character of a member is its zone.
   expect(members?.map((member) => member.at(-1)).join('')).toBe('abcabcabc');
   expect(() => template('cells=2')).toThrow('cells=2 needs replicas=6');
   expect(template('cells=null,keyGroups=null')).toBe(template(''));
 });
 
 test.each([
+  // `zones` has the real zones of the pods 1 to 4. Pods 1 and 2 form one cell, and 3 and 4 another.
+  // If the cells' partitions do not add up to 256, the script checks all four pods together.
   { zones: 'east west west east', partitions: 128, status: 0 },
   { zones: 'east west west west', partitions: 128, status: 1 },
   { zones: 'east west west east', partitions: 200, status: 1 },
 ])(
   'check-zones.sh exits with $status for two cells of $partitions partitions in $zones',
   ({ zones, partitions, status }) => {
+    // A fake kubectl. A placement row has: pod, Quorate zone, two partition counts, and cell.
     const script = `
     kubectl() {
       case "$*" in
@@ -374,6 +382,8 @@ test.each([
 );
 
 test.each([
+  // The seeds are the first three pods, and the three that follow the initial members, even before
+  // those exist. With cert-manager, only existing pods are listed.
   ['cells=2,replicas=6', '0,1,2,6,7,8'],
   ['cells=2,replicas=12', '0,1,2,6,7,8'],
   ['certManager.enabled=true', '0,1,2'],
@@ -386,6 +396,7 @@ test.each([
 
 test.each([
   // `doctor` and `status` are the exit codes of a fake `kvctl doctor` and of every other command.
+  // Doctor exits with 1 after a warning, which passes, but also if it fails without a report.
   { doctor: 0, report: 'healthy', status: 0, passes: true },
   { doctor: 1, report: 'warning', status: 0, passes: true },
   { doctor: 1, report: 'warning', status: 5, passes: false },
@@ -409,6 +420,7 @@ test.each([
   ['west', 1, 'west, which also contains Quorate zone b'],
   ['', 1, 'unknown'],
 ])('check-zones.sh with a pod in real zone "%s" exits with %i', (zone, status, report) => {
+  // A fake kubectl: p0 (Quorate zone a) runs in east, p1 (b) in west, and p2 (a) in `zone`.
   const script = `
     kubectl() {
       case "$*" in
@@ -500,6 +512,7 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
 });
 
 test.each([
+  // Before 1.34, Kubernetes ignores minReadySeconds if pods start in parallel.
   ['1.33.5-eks-1', 6],
   ['1.34.0-gke.1', undefined],
 ])(

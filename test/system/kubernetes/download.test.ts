@@ -1,6 +1,8 @@
 // Runs the restore Job's download with BusyBox, as in rclone's image. It needs no API server. A
 // chain is a full backup and the incremental backups after it. The download must fetch one chain up
 // to the requested time, plus the newest backup, which has the current revocations.
+//
+// Backups are taken daily at 03:00:00.5 UTC. The full ones are those of 1, 4 and 7 January.
 
 import { execFileSync, spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
@@ -75,12 +77,14 @@ async function download(bucket: string, restoreArgs: readonly string[]) {
   const job = execFileSync(
     'helm',
     ['template', 'cluster/deploy/chart', '--show-only', 'templates/restore.yaml', ...flags],
+    // Helm's time zone must not affect the result.
     { encoding: 'utf8', env: { ...process.env, TZ: 'Asia/Tokyo' } },
   );
   const [{ command, args }] = parse(job).spec.template.spec.initContainers;
   const folder = join(tempFolder(), 'first');
   const { status, stderr } = spawnSync(
     command[0],
+    // Local folders replace the first two arguments, which are the source and the destination.
     [...command.slice(1), bucket, folder, ...args.slice(2)],
     {
       encoding: 'utf8',
@@ -137,6 +141,7 @@ test('the missing full backup of an older chain fails neither a restore nor a ch
 test('revocations come from the newest intact backup that has any', async () => {
   const bucket = bucketWithout();
   await addBackup(bucket, 10, { hasAccess: false });
+  // Day 10 has no revocations and day 9 is damaged, so they must come from day 8.
   truncateSync(join(bucket, '20260109T030000Z-changes.jsonl.gz'), 1_000);
   await expectDownload(bucket, ['--at=2026-01-01T12:00Z'], [1, 8]);
 });

@@ -1,6 +1,11 @@
 // Follows the runbooks of the chart's guide on a real Kubernetes API server (see README.md).
 // `guide(heading)` returns the commands under a heading, and `operator.follow` runs them. `splitAt`
 // divides a runbook, so that a test can cause a fault or check something in the middle.
+//
+// `operator.nodes` lists every node pod that the namespace has ever had, so it grows when a pod is
+// replaced. A pod that fails also fails the test, unless its `mayFail` is set. `operator.fail` runs
+// a command that must fail. `load.failures(n)` waits for n more requests, and returns all failures
+// so far.
 
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -228,18 +233,20 @@ test.concurrent('a rolling update waits for a rebuild, and no request fails', ()
     await operator.follow(replace);
     await operator.untilUnready('quorate-1', /waiting|refilling/);
 
-    // The controller deletes quorate-2 although quorate-1 is not ready. Only the hook keeps it up.
-    const next = operator.pod('quorate-2');
+    // The controller deletes quorate-2 although quorate-1 is not ready. Only its preStop hook
+    // keeps it up.
+    const nextToStop = operator.pod('quorate-2');
     operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
     const [upgrade, finish] = splitAt(guide('Upgrade'), ROLLOUT);
     // Skip the runbook's health check, which would tell the operator to wait.
     await operator.follow(splitAt(upgrade, 'helm upgrade')[1]);
     await operator.until(
       'the hook waits or the pod stops',
-      () => next.isFinished || /quorate-1 is (waiting|refilling)/.test(stopWaitsOf(next)),
+      () =>
+        nextToStop.isFinished || /quorate-1 is (waiting|refilling)/.test(stopWaitsOf(nextToStop)),
     );
     expect(await load.failures(50)).toEqual([]);
-    expect(next.isFinished).toBe(false);
+    expect(nextToStop.isFinished).toBe(false);
 
     await reconnect();
     await operator.follow(finish);
@@ -259,6 +266,7 @@ test.concurrent('a rolling update waits for stale DNS records, and no request fa
   inNamespace('update', async (operator) => {
     await install(operator);
     const load = await operator.startLoad('shop');
+    // As a DNS cache would, keep the name of quorate-2 at the address of its old pod.
     const expireCache = await kubernetes.machines.freezeName(operator.pod('quorate-2'));
     operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
     const [upgrade, finish] = splitAt(guide('Upgrade'), ROLLOUT);
@@ -317,6 +325,7 @@ test.concurrent(
       const load = await operator.startLoad('shop');
       const [start, add] = splitAt(guide('Scale up'), '$ZONE');
       await operator.follow([...guide('Zones'), ...start]);
+      // The new pod gets the Quorate zone of the member that runs in the same real zone.
       operator.variables['ZONE'] = 'abc'.charAt(zones.indexOf(operator.pod('quorate-3').zone));
       await operator.follow(add);
       await operator.until('quorate-3 is ready', () => operator.pod('quorate-3').isReady);
@@ -375,8 +384,9 @@ test.concurrent('with quorate-0 down, a waiting stop says why, and a restore nee
     expect(await operator.run(kvctlAs('shop', 'count'))).toMatch(/^0$/m);
     await operator.run(kvctlAs('shop', 'put old value'));
     await operator.follow(guide('Take a backup'));
+    // Keep quorate-0 down: only its pod is recreated, with an image that does not exist.
     await operator.run(`
-      kubectl -n $NS patch sts/quorate -p '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'
+            kubectl -n $NS patch sts/quorate -p '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'
       kubectl -n $NS set image sts/quorate quorate=${MISSING_IMAGE}
       kubectl -n $NS wait sts/quorate --for=jsonpath={.status.observedGeneration}=3
       kubectl -n $NS delete pod quorate-0`);

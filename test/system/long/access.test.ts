@@ -19,6 +19,7 @@ let metricsPorts: number[];
 /** All that kvctl has printed, except for the data that its user asked for. */
 let printed = '';
 
+/** Runs kvctl with the identity file of `name`, or without an identity. */
 async function kvctlAs(name: string | undefined, line: string) {
   const identity = name === undefined ? [] : ['--identity', fileOf(name), '--timeout', '20s'];
   const { code, stdout, stderr } = await kvctl([...line.split(' '), ...identity], { cwd: folder });
@@ -44,6 +45,7 @@ beforeAll(async () => {
   metricsPorts = ports.splice(3);
   nodes = ports.map((port, at) => {
     const id = `n${at + 1}`;
+    // n3 logs only errors, to show that audit events are logged at any level.
     const flags = `--log-format json --log-level ${at === 2 ? 'error' : 'debug'} --metrics-port ${metricsPorts[at]}`;
     return new NodeProcess(id, `127.0.0.1:${port}`, [
       '--identity',
@@ -71,7 +73,7 @@ afterAll(async () => {
   await Promise.all(nodes.map((node) => node.stop('SIGKILL')));
 });
 
-test('a role is in force on all nodes when kvctl role set ends', async () => {
+test('when kvctl role set ends, the role is in force on all nodes, and allows only what it lists', async () => {
   expect(
     await succeeds('admin', 'role set orders --write orders/ --read a/ --read b/ --per-second 50'),
   ).toMatch(/in force on +n1, n2, n3/);
@@ -139,10 +141,11 @@ test('a change names the node that has not applied it, and a dead node can be re
   expect(await succeeds('admin', 'revoke n3')).toMatch(/in force on +n1, n2\n/);
 });
 
-test('all kinds of events are logged at any level, and no output shows a secret', async () => {
+test('all kinds of audit events are logged at any level, and no output shows a secret', async () => {
   const pems = ['ca', 'n1', 'n2', 'n3', 'shop', 'admin'].map((name) =>
     readFileSync(fileOf(name), 'utf8'),
   );
+  // Damage n1's private key with the secret, to provoke errors that could quote the file.
   writeFileSync(fileOf('n1'), pems[1]?.replace('KEY-----\n', `KEY-----\n${SECRET}`) ?? '');
   await eventually(
     'n1 has seen its broken file',
@@ -150,6 +153,7 @@ test('all kinds of events are logged at any level, and no output shows a secret'
   );
   expect((await kvctlAs('n1', 'cluster status')).code).toBe(2);
   await kvctlAs('shop', 'cluster status -o json');
+  // The previous test has stopped n3.
   for (const port of metricsPorts.slice(0, 2))
     printed += await (await fetch(`http://127.0.0.1:${port}/metrics`)).text();
   await Promise.all(nodes.map((node) => node.stop()));

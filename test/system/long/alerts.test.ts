@@ -16,10 +16,13 @@ interface Cluster {
 /** What Prometheus gets from a node in one scrape. By default, the node is healthy. */
 interface Scrape {
   readonly isDown?: boolean;
+  /** Serves as the process's start time, so each change counts as a restart. */
   readonly restarts?: number;
+  /** Each change gives the node a new `instance` label, as when its pod is replaced. */
   readonly address?: number;
   readonly requests?: number;
   readonly errors?: number;
+  /** The peer to which the node has no connection. */
   readonly cutFrom?: string;
 }
 
@@ -68,6 +71,7 @@ function checkAlerts(input_series: ReturnType<typeof seriesOf>, alerts: string[]
 
 const PRODUCTION: Cluster = { job: 'quorate', namespace: 'prod', name: 'shop' };
 
+/** What happens, the alerts that must fire (without the prefix `Quorate`), and the scrapes. */
 const SCENARIOS: [string, string[], Behavior][] = [
   ['is healthy', [], () => ({})],
   ['has had two rolling restarts', [], (_, minute) => ({ restarts: Math.floor(minute / 8) })],

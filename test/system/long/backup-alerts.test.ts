@@ -2,7 +2,8 @@ import { expect, test } from 'vitest';
 import { testRules } from '../../features/observability/promtool.js';
 
 // Evaluates the backup alert rules with promtool. In its notation, `1x170` is the value 1 and 170
-// repetitions. The samples are 10 minutes apart, and the clock starts at 0.
+// repetitions, and `stale _` is a gap. The samples are 10 minutes apart, and the clock starts at 0.
+// `testRules` returns promtool's complaints, so an empty string means success.
 // Series of the time of the last backup, in seconds. NIGHTLY has a second backup after 24 hours.
 const NEVER = '0x170';
 const ONCE = '1x170';
@@ -23,6 +24,7 @@ const expectAlerts = (time: string, names: readonly string[]) => ({
 });
 
 test.each([
+  // The last column has each node's time of the last backup.
   ['no backup ever ran', ['QuorateBackupMissing'], [NEVER, NEVER]],
   ['no backup ever ran, and the node restarted', ['QuorateBackupMissing'], ['0x160 stale _ 0x9']],
   ['backups have stopped', ['QuorateBackupOld'], [ONCE, NEVER]],
@@ -40,6 +42,8 @@ test.each([
 });
 
 test.each([
+  // The last column has a pair for each node: the time of the last backup, and the time of the last
+  // backup that could not save the roles.
   ['no backup lacks roles', [], [[NIGHTLY, NEVER]]],
   ['no backup has run yet', [], [[NEVER, NEVER]]],
   ['only an earlier backup lacks roles', [], [[NIGHTLY, ONCE]]],
@@ -67,6 +71,7 @@ test.each([
       values: withoutRoles,
     },
   ]);
+  // A later backup of another cluster must not affect the alert.
   input_series.push(...seriesOf('staging', 'n0', '90000x170'));
   const promql_expr_test = [expectAlerts('25h', alerts)];
   expect(await testRules({ interval: '10m', input_series, promql_expr_test })).toBe('');

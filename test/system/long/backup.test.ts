@@ -1,3 +1,6 @@
+// One long scenario. A backup writes a `.part` file, and renames it when it is complete. `resultOf`
+// waits for kvctl to succeed, and returns its JSON output.
+
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdirSync, readdirSync, statSync } from 'node:fs';
@@ -48,9 +51,10 @@ test('a backup and a restore complete despite a full disk, Ctrl-C, a killed kvct
   // A limit on the size of files fails a write halfway, as a full disk does.
   const full = await startKvctl(backup, { script: 'ulimit -f 400; exec "$@"' }).ended;
   expect(`${full.code} ${full.stderr}`).toMatch(/^1 .*EFBIG/s);
-  // Otherwise a backup could end before it is interrupted.
+  // Slow the nodes down, so that no backup ends before it is interrupted.
   await Promise.all(cluster.endpoints.map((endpoint) => injectDelay(endpoint, 100)));
   for (const [signal, code] of [
+    // The signal, and the exit code that it causes.
     ['SIGINT', 130],
     ['SIGKILL', null],
   ] as const) {
@@ -60,6 +64,7 @@ test('a backup and a restore complete despite a full disk, Ctrl-C, a killed kvct
   }
   expect(readdirSync(folder).filter((name) => !name.endsWith('.part'))).toEqual(['.lock']);
 
+  // A backup that loses a majority of its nodes starts over once n2 is back.
   const survivingBackup = await startBackupUntilWriting();
   await Promise.all(cluster.nodes.slice(1).map((node) => node.stop('SIGKILL')));
   cluster.node('n2').launch();
@@ -81,6 +86,7 @@ test('a backup and a restore complete despite a full disk, Ctrl-C, a killed kvct
   piped.child.stdout.resume();
   const { stdout } = await piped.ended;
   expect(stdout).toContain('{"abandoned":true}');
+  // The output has an abandoned attempt and then a complete one, and can be restored as it is.
   const check = startKvctl(['restore', '-', '--endpoints', cluster.endpoints.join(), '-o', 'json']);
   check.child.stdin.end(stdout);
   expect(await resultOf(check)).toMatchObject({ unchanged: KEY_COUNT });
@@ -88,6 +94,7 @@ test('a backup and a restore complete despite a full disk, Ctrl-C, a killed kvct
     removed: [expect.stringMatching(/-full/)],
   });
 
+  // A restore into an empty cluster is killed. The next run writes only what is missing.
   await using other = await ProcessCluster.start(1);
   await using target = await connect({ endpoints: other.endpoints, timeoutMs: TIMEOUT_MS });
   const restore = ['restore', ...argsFor(other.endpoints)];

@@ -52,6 +52,8 @@ test('added cells survive a downgrade to 0.9.0, and a membership change made by 
   expect(await runOn(n1, 'cluster add n4 n5 n6 --dry-run')).toContain('With --cells');
   expect(await runOn(n1, 'cluster add --cells n4 n5')).toMatch(/^4: .*new nodes, not 2/);
   expect(await runOn(n2, 'cluster add --cells n4 n5 n6')).toContain('Upgrade n2 first');
+  // The node of 0.9.0 must refuse to remove a cell, which is a kind of change that it does not
+  // know.
   const removal = { kind: 'remove', id: 'n3', cell: true, absent: [] } as const;
   await expect(n2.ask((client) => client.changeMembers(removal))).rejects.toThrow('kind');
   expect(await runOn(n1, 'cluster add --cells n4 n5 n6')).toMatch(/^0: .*n4 joins cell:2/s);
@@ -81,6 +83,7 @@ test('a cluster that starts with cells refuses a node without --cells, and notic
   const { args } = n6;
   await fill(cluster.endpoints);
 
+  // Without --cells, n6 is refused: first with its folder, in both releases, and then without it.
   await n6.stop();
   n6.args = args.filter((arg) => arg !== '--cells');
   for (const program of [kvctlWithoutCells, KVCTL]) {
@@ -96,6 +99,8 @@ test('a cluster that starts with cells refuses a node without --cells, and notic
   await cluster.restart();
   expect(await countOn(n6)).toBe(KEY_COUNT);
 
+  // The whole second cell loses its folders, and serves again after the operator follows doctor's
+  // advice.
   const cell = cluster.nodes.slice(3);
   await wipe(cluster, cell);
   for (const node of cell) node.launch();
@@ -109,6 +114,7 @@ test('a cluster that starts with cells refuses a node without --cells, and notic
     await untilState([node], 'serving');
   }
   await cluster.ready();
+  // Then the second cell is lost for good. The keys of the first one must remain.
   const surviving = await countOn(n1);
 
   await Promise.all(cell.map((node) => node.stop()));

@@ -1,7 +1,11 @@
 // Tests the faults that `npm run cluster` injects. `script` runs that command, and `succeed` also
 // requires exit code 0. The tests share one cluster.
+//
+// `statusOf` returns a node's row of the command `status`, `reportOf` asks the node itself, and
+// `put(id, key, timeoutMs)` writes through one node.
 
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { EXIT } from '../../../cli/output/failure.js';
 import { listNodeSpecs, type LocalNodeSpec } from '../../../cluster/state/layout.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { eventually } from '../../support/eventually.js';
@@ -37,6 +41,7 @@ describe('the cluster script', () => {
     await succeed('partition', 'n1');
     await expect(put('n1', 'alone', 1_000)).rejects.toMatchObject({ name: 'KvError' });
     await put('n2', 'together');
+    // One fault for each of the two peers, in each direction.
     expect(await statusOf('n1')).toMatchObject({ faults: { length: 4 } });
     await succeed('heal');
     expect(await statusOf('n1')).toMatchObject({ faults: [] });
@@ -61,11 +66,14 @@ describe('the cluster script', () => {
   test('demo shows a node fall behind and catch up, and restores everything', async () => {
     const before = pids();
     const stdout = await succeed('demo');
+    // The demo's tables count its 300 keys on n1, n2 and n3: first while n3 is behind, and later
+    // after the repair.
     expect(stdout).toMatch(
       /up to date +300 +300 +150\n +old values +0 +0 +50\n +missing +0 +0 +100/,
     );
     expect(stdout).toMatch(/n3 +ONE +first /);
     expect(stdout).toMatch(/n3 +QUORUM +refused: NO_QUORUM /);
+    // The output must fit into a terminal of 80 columns and 50 lines.
     const lines = stdout.split('\n');
     expect(lines.filter((line) => line.length > 80)).toEqual([]);
     expect(lines.length).toBeLessThan(50);
@@ -82,12 +90,13 @@ describe('the cluster script', () => {
   });
 
   test('a node with a wrong clock is quarantined until its clock is right', async () => {
+    // Clocks may differ by 500 ms.
     await succeed('skew', 'n2', '-800ms');
     await eventually(
       'n2 is quarantined',
       async () => (await reportOf('n2')).state === 'quarantined',
     );
-    expect((await script('status')).code).toBe(5);
+    expect((await script('status')).code).toBe(EXIT.unavailable);
     // A slow clock has a negative offset.
     expect((await reportOf('n2')).offsetMs).toBeLessThan(-500);
     expect(await succeed('heal')).toContain('The clock of n2 is still -800 ms off');

@@ -1,4 +1,5 @@
-// A "place" is an index into `ports`, and so stands for an address.
+// A "place" is an index into `ports`, and so stands for an address. The second test continues with
+// the nodes of the first.
 
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -47,6 +48,7 @@ async function untilServing(node: NodeProcess, peers = 2): Promise<void> {
   await eventually(`${node.id} at ${node.endpoint} serves`, holds, START_MS);
 }
 
+/** Starts a cluster, and stores `name` under the key `whose`. */
 async function startThree(name: string, places: readonly number[]): Promise<NodeProcess[]> {
   const nodes = ['n1', 'n2', 'n3'].map((id) => launch(`${name}-${id}`, id, places));
   for (const node of nodes) await untilServing(node);
@@ -66,15 +68,16 @@ afterAll(async () => {
 
 describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS }, () => {
   test('is refused by the other cluster, and both clusters keep their data', async () => {
-    const a = await startThree('ours', ours);
-    const b = await startThree('theirs', theirs);
+    const ourNodes = await startThree('ours', ours);
+    const theirNodes = await startThree('theirs', theirs);
     const incarnations = async () => {
-      const states = await Promise.all([...a, ...b.slice(0, 2)].map(statusOf));
+      const states = await Promise.all([...ourNodes, ...theirNodes.slice(0, 2)].map(statusOf));
       return states.map((status) => `${status?.state} ${status?.incarnation}`);
     };
     const before = await incarnations();
 
-    await b[2]?.stop('SIGTERM');
+    await theirNodes[2]?.stop('SIGTERM');
+    // Their n3 restarts at its own address, but with our addresses for n1 and n2.
     const crossed = launch('theirs-n3', 'n3', [0, 1, 5]);
     // The wrong cluster refuses the node, and its own cluster tells it the right addresses.
     await untilServing(crossed);
@@ -101,6 +104,7 @@ describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS },
     const [n1, n2] = running;
     if (n1 === undefined || n2 === undefined) throw new Error('the first test has not run');
     const incarnation = (await statusOf(n1))?.incarnation;
+    // A second n1, with an empty folder and an address of its own.
     const duplicate = launch('copied-unit', 'n1', [6, 1, 2]);
     await eventually('it says why it waits', async () => {
       const status = await statusOf(duplicate);

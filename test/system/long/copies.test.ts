@@ -1,6 +1,10 @@
 // Operators copy data folders, for example to a staging cluster. A copy has the identity of its
 // original, and must never be mistaken for it. A "place" is an index into `ports`, and so stands
 // for an address. `[3, 1, 2]` is a member list in which only n1 has a new address.
+//
+// Each set of data folders has a name: `original`, `staging` for copies, and `new` or `unmounted`
+// for empty ones. A node logs `replica.forgot` when it concludes that it has lost its data.
+// `cluster zone` serves as an arbitrary membership change.
 
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
@@ -101,7 +105,7 @@ test.each([false, true])(
 
     const early = start('n1', 'staging', STAGING);
     for (const id of ['n2', 'n3']) start(id, 'original', ORIGINAL);
-    await eventually('it ignores its seeds', () => early.log.includes('is ignored'));
+    await eventually('the copy ignores its seeds', () => early.log.includes('is ignored'));
     for (const id of ['n2', 'n3']) start(id, 'staging', STAGING);
     await untilKvctlSucceeds(3, `put key staging --consistency ALL${admin}`);
     await untilKvctlSucceeds(5, `cluster zone n2 west${admin}`);
@@ -193,9 +197,9 @@ test.each([false, true])(
     if (hasChanged) await untilKvctlSucceeds(0, 'cluster zone n3 east');
     await storeKeyAndAwaitIdentity('value');
     await stop(n1, n2);
-    const [named] = ['n1', 'n2'].map((id) => launch(id, 'new')) as [NodeProcess];
+    const [emptyN1] = ['n1', 'n2'].map((id) => launch(id, 'new')) as [NodeProcess];
     await untilKvctlPrints(2, 'cluster status', 'data held only by them is lost');
-    await stop(named);
+    await stop(emptyN1);
     launch('n1', 'new', ORIGINAL, '--trust-folder');
     await untilKvctlSucceeds(2, 'cluster status');
     expect(await valueAt(0)).toBe('value');

@@ -23,6 +23,7 @@ function countPuts(checkout: string) {
   // Equal figures are printed without a percentage.
   const [row, total = 0] = /^\| put-1 \| [\d,]+ (?:\((\S+)%\))? *\|/m.exec(stdout) ?? [];
   expect(row, stdout + stderr).toBeDefined();
+  // `--functions 1` adds a table with the one function whose cost has changed the most.
   const [, ofFunction] = /^\| [-\d,]+ +\| (\S+)% /m.exec(stdout) ?? [];
   return {
     status,
@@ -55,6 +56,7 @@ function plantLoop(): string {
 
 test('two runs of one build agree within 0.5%', () => {
   const { status, stdout, percent } = countPuts(ROOT);
+  // On three nodes, a put also takes 3 syncs, 3 jobs of the thread pool and 6 socket writes.
   expect(stdout).toMatch(/\| put-1 \|.*\| 3\.00 +\| 3\.00 +\| 6\.0/);
   expect(Math.abs(percent)).toBeLessThan(0.5);
   expect(status).toBe(0);

@@ -9,6 +9,9 @@ import { tempFolder } from '../../support/temp-folder.js';
 // Installs the packed package in a project of its own, together with the libraries that it has
 // adapters for, and with common frameworks and test runners. The constants are programs that the
 // tests at the end of the file write into that project and run.
+//
+// `run` runs a command in the test project, requires exit code 0, and returns its stdout. Most
+// tests compare that with what the `console.log` calls of their program must print, in order.
 
 const LIBRARIES = [
   'keyv@5.6.0',
@@ -123,6 +126,10 @@ startTestStore().then(async (store) => {
 });
 `;
 
+/**
+ * Uses keyv 5, keyv 6, unstorage and express-session in turn. The session expires before the third
+ * visit.
+ */
 const ADAPTERS_PROGRAM = `
 import { once } from 'node:events';
 import express from 'express';
@@ -172,6 +179,10 @@ console.log(await visit(), await visit(), await store.advance(62_000).then(visit
 server.close();
 `;
 
+/**
+ * Increments a counter through each bundle, and prints whether the bundle has leaked a global
+ * `require`.
+ */
 const BUNDLES_PROGRAM = `
 const { startTestStore } = require('quorate/testing');
 startTestStore().then(async (store) => {
@@ -304,6 +315,7 @@ process.exit();
 `,
 };
 
+/** Each kind of read must give "1" when the page is requested, but not when it is built. */
 const READS = {
   get: "kv.get('a', { consistency: 'ONE' })",
   count: "kv.count('a')",
@@ -354,6 +366,10 @@ process.exit();
 `,
 };
 
+/**
+ * `nitro.js` prints the stored data, the number of cached responses, and whether the cached route
+ * still responds after the store has closed.
+ */
 const NITRO_FILES = {
   'site/nitro.config.js': `
 const mount = { driver: 'quorate/unstorage', endpoints: process.env.ENDPOINTS, strict: true };

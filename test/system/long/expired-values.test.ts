@@ -13,12 +13,14 @@ test('disks that are full of expired values accept puts again while a node is do
   );
   await using kv = await connectTo(cluster);
   await kv.put('session/0', randomBytes(10), { consistency: 'ALL' });
-  await cluster.node().stop('SIGKILL');
+  // n1 keeps this value, and misses everything that follows.
+  await cluster.node('n1').stop('SIGKILL');
   const put = (key: string): Promise<string> =>
     kv.put(key, randomBytes(MIB / 4), { ttlMs: 5_000 }).then(
       () => 'stored',
       (error: KvError) => error.code,
     );
+  // Fill the disks of the other two nodes with values that expire after 5 s.
   for (let i = 0; (await put(`session/${i}`)) === 'stored';) i++;
   expect(await put('refused')).toBe('DISK_FULL');
 
@@ -27,7 +29,8 @@ test('disks that are full of expired values accept puts again while a node is do
   const storesTenMib = async () => (await put(`again/${stored}`)) === 'stored' && ++stored === 40;
   await eventually('the space is back', storesTenMib, 400_000);
   // Only n1 must serve, because the disks of the others may be full again.
-  cluster.node().launch();
-  await untilState([cluster.node()], 'serving');
+  cluster.node('n1').launch();
+  await untilState([cluster.node('n1')], 'serving');
+  // The later write of `session/0` has expired, and n1's older value must not come back.
   expect(await kv.count('session/')).toBe(0);
 }, 600_000);

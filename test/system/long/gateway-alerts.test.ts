@@ -3,7 +3,8 @@ import { testRules } from '../../features/observability/promtool.js';
 
 // Evaluates the gateway's alert rules with promtool. In its notation, `1x20` is the value 1 and 20
 // repetitions, and `0+40x20` starts at 0 and grows by 40 in each of 20 steps. The samples are a
-// minute apart, and the clock starts at 0.
+// minute apart, and the clock starts at 0. `testRules` returns promtool's complaints, so an empty
+// string means success.
 const DAY_SECONDS = 86_400;
 const UP = 'up{}';
 const READY = 'quorate_gateway_ready{}';
@@ -53,6 +54,7 @@ const twoGatewaysOneWith = (changes: Gateway): Gateway[] => [HEALTHY, { ...HEALT
 
 test.each<[string, string[], Gateway[]]>([
   ['the gateways are healthy', [], twoGatewaysOneWith({})],
+  // Together, the two gateways serve 2,000 successful requests a minute.
   ['2% of the requests fail', ['Failing'], twoGatewaysOneWith({ [requests(503)]: '0+40x20' })],
   ['0.5% of the requests fail', [], twoGatewaysOneWith({ [requests(504)]: '0+10x20' })],
   [
@@ -61,6 +63,7 @@ test.each<[string, string[], Gateway[]]>([
     twoGatewaysOneWith({ [requests(503)]: '0x14 300+300x2 900x2' }),
   ],
   ['clients make mistakes', [], twoGatewaysOneWith({ [requests(404)]: '0+900x20' })],
+  // A health check has no identity.
   ['health checks fail', [], twoGatewaysOneWith({ [requests(503, '')]: '0+900x20' })],
   ['one gateway is down', [], [HEALTHY, DOWN]],
   ['one gateway is not ready', [], [HEALTHY, UNREADY]],

@@ -1,4 +1,8 @@
 // Uses the gateway with third-party clients: curl, Python, and a client generated from OpenAPI.
+//
+// "The manual" is the gateway's README.md and operations.md. `stepsUnder` returns the commands
+// under a heading, each with a pattern for the output that the page shows. `succeed` runs `npm run
+// cluster`.
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -46,6 +50,7 @@ test("the manual's curl commands keep the braces of a name", async () => {
   expect(added.filter((key) => !key.includes('{'))).toEqual([]);
 });
 
+/** Runs the page's commands in one shell, and compares the output of each with the page. */
 async function followPage(page: string): Promise<void> {
   const headings = [
     'The HTTP gateway',
@@ -60,6 +65,7 @@ async function followPage(page: string): Promise<void> {
   ];
   const steps = headings.flatMap((heading) => stepsUnder(page, heading));
   const commands = steps.map(({ command }) =>
+    // A watch (`curl -N`) never ends by itself, so `sed` ends it at its first resolved timestamp.
     command.replace(':7100', `:${gateway.port}`).replace(/^curl -g -N.*/, '$& | sed /resolved/q'),
   );
   const outputs = (await shell(commands.join("\nprintf '\\0'\n"))).split('\0');
@@ -105,6 +111,7 @@ describe("with the manual's token, on a cluster with TLS,", () => {
     return cluster.stop;
   });
   beforeAll(async () => {
+    // The manual's next command starts the gateway, and those after it are requests.
     const serve = cluster.remainingSteps[0]?.command.replace('kvctl ', '');
     tokenGateway = await Gateway.of(startKvctl(`${serve} --port 0 --timeout 40s`, { cwd }));
     return () => tokenGateway.stop();
@@ -143,6 +150,7 @@ describe("with the manual's token, on a cluster with TLS,", () => {
       await shell(`exec >&2
         npx oazapfts openapi.json api.ts --optimistic
         npx tsc --strict --skipLibCheck --target es2022 --module es2022 --moduleResolution bundler main.ts`);
+      // `buildClientProgram`, at the end of this file, has the call behind each field.
       expect(JSON.parse(await shell('node main.js'))).toEqual({
         noToken: [401, 'INVALID_TOKEN'],
         ready: 'ok',

@@ -1,4 +1,6 @@
 // The ticket shop in cli/examples, with a token of the manual's role `shop`.
+// `shop('buy A1 ADDRESS')` runs that Python program to buy the seat A1, which also adds a job to
+// send the ticket. `shop('work')` runs such jobs.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -15,7 +17,8 @@ import { stepsUnder } from '../kubernetes/page.js';
 import { readPage, startShopCluster } from './gateway-setup.js';
 
 /**
- * Prints each job's receipt. It holds the job until it reads a line, or, if told to, loses the job.
+ * A worker that prints each job's receipt. If the job's data is "lose", it then waits until it has
+ * lost the job. Otherwise it finishes the job when it reads a line from stdin.
  */
 const SLOW_WORKER = `
 import logging, sys, worker
@@ -109,6 +112,7 @@ test('a job that keeps failing becomes a dead letter', async () => {
 });
 
 test('a purchase succeeds once if the gateway is killed between its commit and the response', async () => {
+  // The first response of the gateway kills it. The relay drops responses while `isDown` is set.
   let killed: Promise<unknown> | undefined;
   let isDown = true;
   const relay = await startRelay(() => {
@@ -129,6 +133,7 @@ test('a purchase succeeds once if the gateway is killed between its commit and t
 test('a worker extends its lease, outlives a killed gateway, and finishes its job after SIGTERM', async () => {
   const relay = await startRelay();
   const worker = await startSlowJob('held', 'hold', relay.url);
+  // Each PUT extends the lease. Wait for three of them.
   await expect.poll(() => relay.sent().split('PUT /v1/jobs/held').length).toBeGreaterThan(3);
   await gateway.stop('SIGKILL');
   await expect.poll(worker.output).toContain('repeating PUT jobs/held');
@@ -142,6 +147,7 @@ test('a worker extends its lease, outlives a killed gateway, and finishes its jo
 
 test('a worker notices that it has lost its job, and claims again after an outage', async () => {
   const worker = await startSlowJob('taken', 'lose');
+  // The test takes the job away, by finishing it with the worker's receipt.
   const query = `namespace=shop/&receipt=${encodeURIComponent(worker.receipt)}`;
   expect((await call(`DELETE /v1/jobs/taken?${query}`)).json).toEqual({ state: 'done' });
   await expect.poll(worker.output).toContain('job slow: lost');
@@ -153,7 +159,7 @@ test('a worker notices that it has lost its job, and claims again after an outag
   await expect.poll(worker.output).toContain('job next: done');
 });
 
-test('the client repeats 429 and 5xx with one key, but not another error', async () => {
+test('the client repeats 429 and 5xx with one idempotency key, but not another error', async () => {
   const statuses = [429, 503, 403];
   const keys: unknown[] = [];
   const server = createHttpServer((request, response) => {

@@ -1,4 +1,7 @@
 // Runs the configurations of cli/gateway/operations.md ("the page") in the real nginx and HAProxy.
+//
+// A "site" is a proxy with two gateways behind it. They are 0 and 1 here, and `gateway1` and
+// `gateway2` on the page.
 
 import { spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -135,6 +138,7 @@ async function startProxy(program: Program, upstreams: number[], edit = (text: s
 async function startSite(program: Program) {
   const command = stepsUnder(PAGE, 'Behind a proxy')[0]?.command ?? '';
   const args = command.replace('kvctl ', '').replace('10.0.0.1', '127.0.0.1');
+  // The HTTP ports of both gateways, and then their metrics ports.
   const ports = takePorts(4);
   const launch = async (index: number) => {
     const own = `--port ${ports[index]} --metrics-port ${ports[index + 2]} --timeout 25s`;
@@ -236,6 +240,8 @@ describe.each(PROGRAMS)('%s', (program) => {
 
     test.each(['%00', '..%2F'.repeat(5)])('treats the key %s as the page says', async (path) => {
       const status = await site.outcomeOf(`PUT /v1/keys/${prefix}${path}`, { body: 'a' });
+      // nginx refuses such a path. A transaction and a snapshot, whose keys are not in the path,
+      // still work.
       expect(status).toBe(program === 'nginx' ? 400 : 200);
       const body = JSON.stringify([
         { op: 'put', key: prefix + decodeURIComponent(path), value: 'b' },
@@ -247,11 +253,14 @@ describe.each(PROGRAMS)('%s', (program) => {
 
     test('passes the largest key, URL, value and transaction', async () => {
       const key = percentEncode(
+        // A key has at most 4,096 bytes, and each byte takes three characters in the URL.
         Buffer.concat([Buffer.from(prefix), randomBytes(4_096).map((byte) => byte | 0x80)], 4_096),
       );
       const value = randomBytes(MIB);
       expect(await site.outcomeOf(`PUT /v1/keys/${key}`, { body: value })).toBe(200);
       expect((await site.call(`GET /v1/keys/${key}`)).bytes.equals(value)).toBe(true);
+      // Five keys of the greatest length, which differ in their last byte, make a URL of about 60
+      // KiB.
       const keys = Array.from({ length: 5 }, (_, n) => `key=${key.slice(0, -3)}${n}`);
       expect(await site.outcomeOf(`GET /v1/snapshot?${keys.join('&')}`)).toBe(200);
       const body = JSON.stringify([{ op: 'put', key: `${prefix}t`, value: 'v' }]).padEnd(4 * MIB);
@@ -343,6 +352,8 @@ describe.each(PROGRAMS)('%s', (program) => {
     try {
       for (const index of [0, 1]) {
         await untilUsed(index);
+        // nginx does not check readiness. The page's configuration avoids a gateway while this file
+        // exists.
         const drainFile = join(site.folder, `drain-gateway${index + 1}`);
         if (program === 'nginx') writeFileSync(drainFile, '');
         expect(await site.stop(index)).toMatchObject({ code: 0 });
@@ -370,6 +381,7 @@ test.each(PROGRAMS)(
     response.setEncoding('utf8').on('data', (more: string) => void (text += more));
     node.signal('SIGSTOP');
     try {
+      // A keepalive comment is a line with only a colon.
       await expect.poll(() => text).toContain('\n:\n:\n');
     } finally {
       node.signal('SIGCONT');

@@ -1,4 +1,8 @@
 // Tests membership changes through kvctl, on real nodes.
+//
+// In the output of `kvctlOn`, the exit code 0 means success, 2 wrong usage or a missing
+// confirmation, 4 a conflict, and 5 that nodes are unavailable. `cluster abort` also serves to wait
+// until a new cluster accepts membership commands.
 
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -153,6 +157,7 @@ test('an emptied first member that shared no keys asks the others for the member
   n1.log = '';
   n1.launch();
   await untilKvctlPrints(n1, 'get key --consistency ALL', '0: value');
+  // The node must log the changed member list before it serves.
   expect(/member list 4|the replica is serving/.exec(n1.log)?.[0]).toBe('member list 4');
 });
 
@@ -166,15 +171,16 @@ test('the others refuse a lone first member that was emptied, and rebuild it onc
   await kvctlOn(n1, 'put key value');
   await untilKvctlPrints(n1, 'cluster replication 3', 'replication factor 3');
   await untilKvctlPrints(n1, 'cluster add n2 n3', 'Add --seeds');
-  const empty = async (): Promise<void> => {
+  const stopAndEmptyN1 = async (): Promise<void> => {
     await n1.stop('SIGKILL');
     rmSync(join(cluster.folder, 'n1'), { recursive: true });
   };
-  await empty();
+  await stopAndEmptyN1();
   n1.launch();
+  // Without seeds, the emptied n1 starts a cluster of its own. Its write must not reach the others.
   await untilKvctlPrints(n1, 'put key astray', '0: ');
   expect(await kvctlOn(n2, 'get key')).toMatch(/^0: .*value$/s);
-  await empty();
+  await stopAndEmptyN1();
   n1.launch(`exec "$@" --seeds ${n2.endpoint}`);
   await untilKvctlPrints(n1, 'get key --consistency ALL', '0: value');
 });

@@ -30,18 +30,19 @@ describe('grpcurl', () => {
     }
     const [{ version }] = answers as [{ version: unknown }];
     expect(version).toBeDefined();
+    // The page puts "Ada" (QWRh in base64), gets it, and checks the node's health.
     expect(answers).toMatchObject([{}, { value: 'QWRh', version }, { status: 'SERVING' }]);
   });
 
   test('gets the same definitions by reflection as from the proto file', async () => {
     const text = readFileSync('proto/quorate.proto', 'utf8');
     for (const [, name] of text.matchAll(/^(?:service|enum|message) (\w+)/gm)) {
-      const [served, read] = await Promise.all(
+      const [byReflection, fromFile] = await Promise.all(
         ['-plaintext 127.0.0.1:7101', '-import-path proto -proto quorate.proto'].map((source) =>
           run(`grpcurl ${source} describe quorate.v1.${name}`).then(withoutComments),
         ),
       );
-      expect(served).toBe(read);
+      expect(byReflection).toBe(fromFile);
     }
   });
 });

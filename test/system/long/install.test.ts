@@ -61,6 +61,7 @@ function commandOf(page: string, pattern: RegExp): string {
   return line.replace(/ +#.*/, '');
 }
 
+/** The guide's command that installs the tarball with this package manager. */
 const installCommandOf = (manager: string) => commandOf(GUIDE, new RegExp(`^${manager} .*\\.tgz$`));
 
 function run(folder: string, command: string, ...args: string[]): string {
@@ -101,7 +102,8 @@ function pinnedPackagesOf(folder: string) {
 function expectTestedVersions(folder: string): void {
   const [installed, tested] = [pinnedPackagesOf(folder), pinnedPackagesOf(ROOT)];
   expect(installed.map(({ version }) => version)).toEqual(tested.map(({ version }) => version));
-  // The bundled copies are in use, so a newer release in the registry would change nothing.
+  // The package bundles classic-level and abstract-level. Those copies must be in use, so that a
+  // newer release in the registry changes nothing.
   for (const { path } of installed.slice(0, 2)) expect(path).toContain('/quorate/node_modules/');
 }
 
@@ -189,7 +191,8 @@ describe('when the package is installed', () => {
     expect(existsSync(join(prefix, 'test/n1.pem'))).toBe(true);
   });
 
-  // Yarn 1 and --legacy-peer-deps install no peers. Only `cert` loads a library that has some.
+  // Yarn 1 and --legacy-peer-deps install no peer dependencies. The test runs `kvctl cert`, because
+  // only that command loads a library that has some.
   // Yarn 1 caches a tarball by its name, so with a shared cache it would install an earlier build.
   test.each([
     ['npm', `${installCommandOf('npm')} --strict-peer-deps --prefer-offline --no-audit --no-fund`],

@@ -1,3 +1,5 @@
+// Release 0.10.0 introduced key groups, so these tests build and run each release before it.
+
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import type * as Sdk from '../../../src/index.js';
@@ -27,6 +29,7 @@ test.each(RELEASES.slice(0, RELEASES.indexOf('0.10.0')))(
     expect(n3.log).toMatch(/does not know \(.*key-groups|has format 5/);
 
     // With an empty folder it starts, but its peers refuse it.
+    // The later --data overrides the earlier one.
     n3.args = [...n3.args, '--data', join(cluster.folder, 'empty')];
     n3.launch();
     await eventually('n3 is refused', () => REFUSAL.test(n3.log));

@@ -1,4 +1,7 @@
 // Follows "Move to key groups" in the backup guide.
+//
+// In the guide's commands, `$OLD` and `$NEW` are the two clusters, and `moving` is the backup
+// folder. `contentsOf` returns everything that a cluster stores.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -126,6 +129,8 @@ test.for([
       expect(await contentsOf(kv), line).toEqual(saved);
     }
 
+    // These steps put braces around the user ids, the queue `mail`, and the number of the stream
+    // `order/7`.
     await follow('Rename keys into groups');
     expect(await kv.get('user/{42}/cart')).toBe('user/42/cart');
     expect(await run("kvctl export --prefix 'user/{7}/session' -")).toContain('expires');
@@ -136,6 +141,7 @@ test.for([
       expect(await readEvents(kv, name)).toEqual([1, 2, 3]);
       expect(await kv.stream(name).loadSnapshot()).toMatchObject({ state: 3 });
     }
+    // Each of the two streams has the events 1, 2 and 3, and none is applied twice.
     expect(await consume(kv, 6)).toEqual([1, 1, 2, 2, 3, 3]);
     const jobs = new Set<unknown>();
     const workers = ['{mail}', '{sms}'].map((name) =>
@@ -144,6 +150,7 @@ test.for([
     await eventually('both jobs have run', () => jobs.has('mail') && jobs.has('{sms}'));
     await Promise.all(workers.map((worker) => worker.stop()));
     expect(await defineSaga(kv, () => {}).run('1', null)).toMatchObject({ state: 'done' });
+    // The saga has resumed at its second step. Repeating the first would have added another x.
     expect(await kv.get('reserved')).toBe('x');
     await run('kvctl verify');
   },

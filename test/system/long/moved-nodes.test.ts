@@ -1,6 +1,10 @@
 // Restarts real nodes at new addresses. A "place" is an index into `ports`, and so stands for an
 // address: `launch('n2', [0, 3, 2])` starts n2 at place 3, and tells it that n1 and n3 are at
 // places 0 and 2.
+//
+// `cluster zone` serves as an arbitrary membership change, and `cluster placement` to wait until a
+// node responds. A node logs "is ignored" about a seed that it does not trust to be of its own
+// cluster.
 
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
@@ -88,8 +92,8 @@ test('nodes with new addresses are found by the other nodes, through a seed, and
   // n3 gets a new address too. Its member list has wrong addresses of both others, so it needs a
   // seed.
   await n3.stop('SIGTERM');
-  const lost = launch('n3', [2, 1, 4], '--seeds', addressOf(3));
-  await untilConnectedTo(lost, [0, 3]);
+  const movedN3 = launch('n3', [2, 1, 4], '--seeds', addressOf(3));
+  await untilConnectedTo(movedN3, [0, 3]);
   await untilConnectedTo(moved, [0, 4]);
   await untilConnectedTo(n1, [3, 4]);
   await kv.put('after', '2', { consistency: 'ALL' });
@@ -130,7 +134,7 @@ test('if nodes have moved and cannot find each other, status, readiness and doct
   launchAll([0, 1, 2]);
   await untilKvctlSucceeds(0, 'put key value --consistency ALL');
   await stopAll();
-  // Trusted nodes serve at once, and not only after they have waited for the others.
+  // With --trust-folder, a node serves at once instead of first waiting for the others.
   launch('n1', [3, 1, 2], '--trust-folder', '--metrics-port', String(ports[6]));
   launch('n2', [0, 4, 2], '--trust-folder');
   launch('n3', [0, 1, 5], '--trust-folder');
@@ -157,12 +161,12 @@ test('a new cluster that waits for a node does not ask to be finalized', async (
 
 test('a node that was added, and has only seeds, can move together with the first members', async () => {
   launchAll([0, 1, 2]);
-  launchAdded(6, 0);
+  launchAdded(6, /* seed */ 0);
   await untilKvctlSucceeds(0, 'cluster add n4');
   await untilKvctlSucceeds(0, 'put key value --consistency ALL');
   await stopAll();
   launchAll([3, 4, 5]);
-  launchAdded(7, 3);
+  launchAdded(7, /* seed */ 3);
   await untilKvctlSucceeds(7, 'cluster status');
   await untilKvctlSucceeds(7, 'get key --consistency ALL');
 });
@@ -177,6 +181,7 @@ function launchGrown(
 ): NodeProcess {
   const own =
     id === 'n1' ? ['--members', `n1=${addressOf(place)}`] : ['--listen', addressOf(place)];
+  // n1 needs no seed unless the test gives it one.
   const seeding = id === 'n1' && seeds === addressOf(0) ? [] : ['--seeds', seeds];
   const args = ['--node', id, '--data', join(folder, data), ...own, ...seeding, ...flags];
   const node = new NodeProcess(id, addressOf(place), args);

@@ -34,6 +34,7 @@ test('a node can go back to 0.5.0 until the cluster has had more than five repli
     await restartWith(node, KVCTL);
     await cluster.ready();
   }
+  // While n3 is back on 0.5.0, the cluster refuses more than five replicas.
   await restartWith(n3, earlier);
   await cluster.ready();
   expect(await setReplication(n1, 6)).toContain('an earlier release still runs on n3');
@@ -43,6 +44,7 @@ test('a node can go back to 0.5.0 until the cluster has had more than five repli
   await cluster.ready();
   expect(await setReplication(n1, 6)).toMatch(/^0: /);
   await restartWith(n3, earlier);
+  // Now that the cluster has had six replicas, 0.5.0 refuses to open n3's folder.
   expect(await n3.ended()).not.toBe(0);
   expect(n3.log).toContain('this release does not know (nine-replicas)');
 });

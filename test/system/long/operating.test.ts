@@ -79,6 +79,7 @@ describe('a node with a damaged data folder', () => {
     await untilState([node], 'serving');
     await client.put(bytes('k'), bytes('v'));
     await node.stop();
+    // LevelDB cannot open a store whose file CURRENT is empty.
     truncateSync(join(data, 'CURRENT'));
     node.launch();
     expect(await node.ended()).toBe(1);
@@ -118,12 +119,12 @@ test.each([
 ])('a node with %i file handles %s', async (limit, what) => {
   await prepare(join(folder, 'n1'));
   node.launch(`ulimit -n ${limit}; exec "$@"`);
-  const named = new RegExp(
+  const limitMessage = new RegExp(
     `too many files and connections are open: the limit for this process is ${limit}`,
   );
   if (what.includes('does not start')) {
     expect(await node.ended()).toBe(1);
-    expect(node.log).toMatch(named);
+    expect(node.log).toMatch(limitMessage);
     return;
   }
   await untilState([node], 'serving');
@@ -133,7 +134,7 @@ test.each([
   const sockets = Array.from({ length: limit }, () =>
     connect(port, '127.0.0.1').on('error', () => {}),
   );
-  await eventually('the node logs the limit', () => named.test(node.log));
+  await eventually('the node logs the limit', () => limitMessage.test(node.log));
   for (const socket of sockets) socket.destroy();
   await eventually('the node has file handles again', () => /can be opened again/.test(node.log));
   await client.put(bytes('k'), bytes('v'));
@@ -162,17 +163,18 @@ test.skipIf(!canMount)(
     writeFileSync(hosts, '127.0.0.1 several\n127.0.0.2 several\n');
     await prepare(join(folder, 'n1'));
     const port = Number(node.endpoint.split(':')[1]);
-    const named = `exec unshare -Urm sh -c 'mount --bind ${hosts} /etc/hosts && exec "$@" --listen several:${port}' sh "$@"`;
+    // Gives the node its own /etc/hosts.
+    const withOwnHosts = `exec unshare -Urm sh -c 'mount --bind ${hosts} /etc/hosts && exec "$@" --listen several:${port}' sh "$@"`;
     const other = createServer().listen(port, '127.0.0.2');
     await once(other, 'listening');
-    node.launch(named);
+    node.launch(withOwnHosts);
     expect(await node.ended()).toBe(1);
     expect(node.log).toContain(
       `cannot listen on several:${port}: 127.0.0.2, one of its addresses, is in use by another process`,
     );
     other.close();
     await once(other, 'close');
-    node.launch(named);
+    node.launch(withOwnHosts);
     await untilState([node], 'serving');
     const second = openUnaryClient(`127.0.0.2:${port}`, { timeoutMs: 2_000 });
     expect((await second.status()).nodeId).toBe('n1');
@@ -190,6 +192,7 @@ test.skipIf(!canMount)(
       `exec unshare -Urm sh -c 'mount -t tmpfs -o size=48m none ${disk} && exec "$@" 2>${disk}/log' sh "$@"`,
     );
     await untilState([node], 'serving');
+    // The disk is mounted only for the node, so the test reaches it through /proc.
     const inside = join(`/proc/${node.pid}/root`, disk);
     const log = (): string => readFileSync(join(inside, 'log'), 'utf8');
     await client.put(bytes('before'), bytes('v'));

@@ -10,7 +10,9 @@ import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// Runs the programs of proto/examples with Debian's packages, which .ci/run names.
+// Runs the programs of proto/examples with Debian's packages, which .ci/run names. Each
+// program counts the words on its stdin in keys under `count/`, prints what its watch of those keys
+// sees, and finally prints a scan of the counts.
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
 const rootFolder = tempFolder();

@@ -17,6 +17,9 @@ import { tempFolder } from '../../support/temp-folder.js';
 // Runs cluster/build/prepare.cjs in a small made-up repository, where npm, tsc and the generators
 // are stand-ins. Each test begins with a repository that has been built once.
 
+/**
+ * Logs its command, and "installs" the tools of tools.json: `[package, files by command, code]`.
+ */
 const NPM = `#!${process.execPath}
 const fs = require('fs');
 const path = require('path');
@@ -31,6 +34,9 @@ for (const [name, command, code] of JSON.parse(fs.readFileSync('tools.json', 'ut
 fs.writeFileSync('node_modules/.package-lock.json', '{}');
 `;
 
+/**
+ * Copies the sources to dist, and fails if src/a.ts contains "mistake". It does not log its runs.
+ */
 const TSC = `
 const fs = require('fs');
 let sources = '';
@@ -47,6 +53,10 @@ if (!fs.existsSync(info) || fs.readFileSync(info, 'utf8') !== sources) fs.writeF
 process.exitCode = fs.readFileSync('src/a.ts', 'utf8').includes('mistake') ? 2 : 0;
 `;
 
+/**
+ * Stands for pbjs and pbts. The build must remove the import from their output, which leaves
+ * "rest".
+ */
 const GENERATOR = `
 const fs = require('fs');
 const path = require('path');

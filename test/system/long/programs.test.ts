@@ -1,6 +1,10 @@
 // Tests the comparison of releases in test/released/programs, which runs the same seeded
 // application on two builds. It must find the known regressions of 0.10.0, and none where there is
 // none.
+//
+// A seed draws a program of callers and lock holders. A caller makes its calls in a `burst`, as a
+// steady `trickle`, or only occasionally (`quiet`). A regression is a caller or holder that
+// succeeds on the old build with room to spare, and fails on the new one.
 
 import { expect, test } from 'vitest';
 import { builtCheckout } from '../../released/checkout.js';
@@ -59,6 +63,7 @@ test('the comparison finds that 0.10.0 refuses a trickle of stream deletions', a
 test('a release that is compared with itself has no regression, although callers that barely succeeded may fail in the other run', async () => {
   const run = runnerOf(RELEASE_0_10);
   let marginalDifferences = 0;
+  // `atTheEdge` lists the differences of callers that barely succeeded. Two are enough examples.
   for (let seed = 1; seed <= SEED_COUNT && marginalDifferences < 2; seed++) {
     const { regressions, atTheEdge } = await compareBuilds(drawProgram(seed), run, run);
     expect(regressions, `seed ${seed}`).toEqual([]);

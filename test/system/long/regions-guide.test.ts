@@ -1,4 +1,8 @@
 // Runs the procedures of cluster/docs/regions.md on a local cluster.
+//
+// `succeed` runs `npm run cluster`. The regions are east (n1 to n3), west (n4 to n6) and north (n7
+// to n9), on consecutive ports, so `basePort + 3` is n4. `onCluster` returns kvctl's exit code, a
+// colon, and its output. The code 2 means wrong usage, and 5 that nodes are unavailable.
 import { readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, afterEach, expect, test } from 'vitest';
@@ -47,6 +51,7 @@ test('the data survives when a region is cut off, healed, retired, added again, 
   );
   expect(await onCluster(`get greeting ${EAST}`)).toMatch(/^0: howdy/);
 
+  // Retire west, and then add it again with empty folders.
   await runBlock('remove n6');
   await succeed('kill', 'west');
   const west = [4, 5, 6].map((number) => {
@@ -75,6 +80,7 @@ test('the data survives when a region is cut off, healed, retired, added again, 
     await Promise.all(west.map((node) => node.stop('SIGKILL')));
   }
 
+  // West is now lost for good.
   await runBlock('rescue');
   expect(await onCluster('get greeting --consistency ALL')).toMatch(/^0: howdy/);
 });

@@ -50,13 +50,13 @@ async function expectClientsToSurvive(
   await using cached = await idle.cached({ prefix: 'c/' });
   const done: unknown[] = [];
   const worker = idle.queue('q').work((job) => void done.push(job), { onError() {} });
-  const unknown: string[] = [];
+  const failedKeys: string[] = [];
   const stopping = new AbortController();
   const writing = (async () => {
     for (let i = 0; !stopping.signal.aborted; i++) {
       await busy.put(`w/${i}`, 'v').catch((error: unknown) => {
         expect(error).toMatchObject({ code: 'WRONG_CLUSTER', outcome: 'unknown' });
-        unknown.push(`w/${i}`);
+        failedKeys.push(`w/${i}`);
       });
     }
   })();
@@ -65,6 +65,7 @@ async function expectClientsToSurvive(
     const lock = await idle.lock('l', { ttlMs: 600_000 });
     const events = idle.stream(`s${round}`);
     await events.append(['old']);
+    // A reader of a stream, which waits for a second event when the cluster is replaced.
     const follower = events.watch()[Symbol.asyncIterator]();
     await follower.next();
     const following = follower.next().catch(String);
@@ -82,11 +83,13 @@ async function expectClientsToSurvive(
     await eventually('the copy follows', () => cached.has(`c/${round}`) && cached.size === 1);
     await eventually('the worker goes on', () => done.includes(round));
     expect(await following).toContain('the stream was rolled back');
-    expect((await fresh.getMany(unknown)).filter(Boolean)).toEqual([]);
+    // No put that failed with the old cluster may have been retried on the new one.
+    expect((await fresh.getMany(failedKeys)).filter(Boolean)).toEqual([]);
   }
   stopping.abort();
   await writing;
   await worker.stop();
+  // One warning for each client and replacement.
   expect(replacementWarnings()).toHaveLength(4);
 }
 

@@ -14,9 +14,11 @@ import {
 } from '../../features/membership/changing-cluster.js';
 import { createStream } from '../../sim/world/seed.js';
 
+/** The partitions that a rescue reports as possibly losing writes, and as having no copy left. */
 type Loss = Pick<MemberChangeStarted, 'endangered' | 'withoutCopy'>;
 
 const SEEDS = Array.from({ length: 40 }, (_, at) => at + 1);
+const OPERATOR_REACTS_AFTER_MS = 4_000;
 const KEYS = Array.from({ length: 20 }, (_, at) => `key/${at}`);
 
 test.each(SEEDS)(
@@ -34,8 +36,8 @@ test.each(SEEDS)(
       await sim.sleep(random.below(40));
       const others = idsOf(sim.world.members.layout.nodes).filter((id) => id !== 'n1');
       const dead = random.shuffled(others).slice(0, 2 + random.below(2));
-      for (const id of dead) sim.machine(id).crash(true);
-      await sim.sleep(4_000);
+      for (const id of dead) sim.machine(id).crash(/* power */ true);
+      await sim.sleep(OPERATOR_REACTS_AFTER_MS);
 
       const { layout } = sim.world.members;
       // The operator tries a rescue. If that is refused as unnecessary, they remove each lost node.
@@ -47,7 +49,7 @@ test.each(SEEDS)(
         async (error: unknown): Promise<Loss> => {
           if (!String(error).includes('no rescue is needed')) throw error;
           for (let [id] = lost(); id !== undefined; [id] = lost()) {
-            await sim.begin(removing(id, ...lost()));
+            await sim.begin(removing(id, /* declared dead: */ ...lost()));
             await untilChangeEnds();
           }
           return { endangered: [], withoutCopy: [] };
@@ -57,10 +59,12 @@ test.each(SEEDS)(
       expect(lost()).toEqual([]);
       const missing: string[] = [];
       for (const key of KEYS) {
-        const partition = partitionOf(hashKey(Buffer.from(key), false));
+        const partition = partitionOf(hashKey(Buffer.from(key), /* keyGroups */ false));
         const holders = layout.isMoving(partition)
           ? layout.formerReplicasOf(partition)
           : layout.replicasOf(partition);
+        // A key may be lost only if the rescue has reported its partition, and the nodes that held
+        // it are dead.
         const mayBeLost =
           (loss.endangered.includes(partition) && holders.every(({ id }) => dead.includes(id))) ||
           (loss.withoutCopy.includes(partition) &&

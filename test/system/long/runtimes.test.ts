@@ -1,4 +1,5 @@
-// Runs basic-calls.ts with the SDK in Bun and Deno.
+// Runs basic-calls.ts with the SDK in Bun and Deno. That program prints "done" if all its calls
+// work. It connects to the endpoints in its argument, or else starts a test store.
 
 import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';

@@ -1,8 +1,11 @@
+// A `Load` makes requests in the background until it is disposed, and collects their failures. Its
+// `goesOn` waits for a few more requests.
+
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
-import * as today from '../../../src/index.js';
+import * as current from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { loadModule } from '../../released/releases.js';
 import { Load } from '../../features/tls/load.js';
@@ -10,12 +13,14 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
+const RELEASE_0_1_0 = '4bc9043';
+
 /** Release 0.1.0 without TLS; this release with and without TLS; this release with TLS only. */
 type MigrationPhase = 'released' | 'mixed' | 'secure';
 
 test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no request fails', async () => {
-  const checkout = builtCheckout('4bc9043');
-  const released = await loadModule<typeof today>(checkout, 'src/index.js');
+  const checkout = builtCheckout(RELEASE_0_1_0);
+  const released = await loadModule<typeof current>(checkout, 'src/index.js');
   await using cluster = await ProcessCluster.start(3, [], kvctlOf(checkout));
   const folder = join(cluster.folder, 'identities');
   await CaFolder.init(folder, 'test', parseSetting('members', cluster.members, 'members'));
@@ -35,6 +40,7 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
 
   await using plain = new Load(await released.connect({ endpoints: cluster.endpoints }), 'plain');
   await restart('mixed', plain, cluster.nodes.slice(0, 2));
+  // While n3 still runs 0.1.0, roles and revocations are refused.
   for (const line of ['role set orders --read orders/', 'revoke admin']) {
     const flags = ['--identity', admin, '--endpoints', cluster.endpoints.join(',')];
     await expect(kvctlOk([...line.split(' '), ...flags])).rejects.toThrow(
@@ -42,13 +48,15 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
     );
   }
   await restart('mixed', plain, cluster.nodes.slice(2));
-  await using trial = new Load(await today.connect({ identity: admin }), 'trial');
+  // Try a client with TLS, and then go back to 0.1.0.
+  await using trial = new Load(await current.connect({ identity: admin }), 'trial');
   await trial.goesOn();
   await trial[Symbol.asyncDispose]();
   await restart('released', plain);
 
   await restart('mixed', plain);
-  await using secured = new Load(await today.connect({ identity: admin }), 'secured');
+  // Move to TLS for good: replace the plain client, and then stop accepting plain connections.
+  await using secured = new Load(await current.connect({ identity: admin }), 'secured');
   await plain[Symbol.asyncDispose]();
   for (const node of cluster.nodes) {
     await eventually(

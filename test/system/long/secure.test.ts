@@ -1,10 +1,14 @@
 // Tests mutual TLS on real nodes, with the SDK, kvctl, Python and OpenSSL as clients.
+//
+// A `Load` makes requests in the background, and collects their failures. Its `goesOn` waits for a
+// few more requests.
 
 import { execFile } from 'node:child_process';
 import { copyFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { EXIT } from '../../../cli/output/failure.js';
 import { listNodeSpecs } from '../../../cluster/state/layout.js';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { connect } from '../../../src/index.js';
@@ -20,6 +24,9 @@ import { tempFolder } from '../../support/temp-folder.js';
 import { askAs } from '../../support/unary-calls.js';
 
 const PYTHON = process.env['PYTHON'] ?? '/usr/bin/python3';
+/**
+ * Gets the key `greeting` with a hand-encoded request. Arguments: endpoint, CA file, own identity.
+ */
 const PYTHON_CLIENT = String.raw`
 import grpc, sys
 endpoint, trusted, own = sys.argv[1], *(open(f, 'rb').read() if f else None for f in sys.argv[2:])
@@ -92,7 +99,7 @@ describe('a cluster that is set up as its manual says', () => {
     await run(process.execPath, ['--input-type=module', '-e', PROGRAM], 'prod/shop.pem');
     expect(await succeeds('get greeting', 'prod/admin.pem')).toContain('hello');
     expect(await kvctl(`get greeting --endpoints ${n1}`, optionsAs())).toMatchObject({
-      code: 7,
+      code: EXIT.refusedIdentity,
       stderr: expect.stringContaining('QUORATE_IDENTITY') as unknown,
     });
   });
@@ -107,6 +114,8 @@ describe('a cluster that is set up as its manual says', () => {
 
   test('shows and checks its certificates', async () => {
     expect(await succeeds('cert show prod/shop.pem')).toMatch(/^role +writer$/m);
+    // New certificates are valid for 398 days, so a check of 30 days passes, and one of 400 days
+    // fails.
     expect(await succeeds('cert check --within 30d', 'prod/admin.pem')).toMatch(
       /^n2 +node .* in 398 days$/m,
     );
@@ -170,6 +179,7 @@ test('a client whose certificate expires keeps working if its file was renewed, 
   await eventually(
     'only the new one is in use',
     async () =>
+      // `soon` marks a certificate that is about to expire.
       (await cluster.node().status()).identity?.certificates.some(({ soon }) => soon) === false,
   );
   await load.goesOn();

@@ -23,10 +23,12 @@ test.each([
     await using cluster = await ProcessCluster.start(1, [], program);
     let last = { held: false, token: '' };
     await Promise.all(
+      // Four current clients and two old ones compete for the lock.
       [connect, connect, connect, connect, earlier.connect, earlier.connect].map(async (open) => {
         await using kv = await open({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
         for (let round = 0; round < 20; round++) {
           const lock = await kv.lock('jobs', { ttlMs: 60_000 });
+          // The previous holder has let go, and the fencing token has grown.
           expect([last.held, last.token < lock.token]).toEqual([false, true]);
           last = lock;
           await sleep(2);

@@ -1,8 +1,12 @@
+// Simulates changes of the access record under faults. A "law" is an invariant that the simulation
+// checks, and a `Defect` is a bug that a test plants to prove that a law notices it.
+
 import { expect, test } from 'vitest';
 import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
 
+/** Returns one line for each violation of a law, so an empty string means success. */
 async function problemsOf(seed: number, defect: Defect): Promise<string> {
   const { violations } = await run({
     seed,
@@ -29,6 +33,7 @@ const DEFECTS: readonly (readonly [
     'never finds the record',
     'lacks',
     ({ coordinator }) => {
+      // The read succeeds, but has no record.
       coordinator.readInternal = async () => SUCCESS_RESPONSE;
     },
   ],
@@ -36,6 +41,7 @@ const DEFECTS: readonly (readonly [
     'serves before it has read the record',
     'went back',
     ({ access }) => {
+      // The node acts as if it had already read a record without roles.
       Object.defineProperty(access, 'roles', { value: new Map() });
     },
   ],
@@ -45,6 +51,7 @@ test.each(DEFECTS)(
   'with the planted defect that a node %s, the law `access-converges` fails',
   async (name, violationText, node) => {
     let problems = '';
+    // Not every seed exposes the defect, so try seeds until one does.
     for (let seed = 1; seed <= 20 && !problems.includes(violationText); seed++) {
       problems = await problemsOf(seed, { name, node });
     }

@@ -1,3 +1,7 @@
+// Simulates counters under random faults. `problemsOf` lists the violated invariants of one seed. A
+// `Defect` alters the run: its `linker` intercepts the SDK's calls, and `callLike` copies a call
+// with some fields replaced.
+
 import { expect, test } from 'vitest';
 import { buildFailureResponse } from '../../../src/coordinator/responses.js';
 import { versionOf } from '../../../src/core/records/record.js';
@@ -36,7 +40,10 @@ test('an addition counts once if one node ignores the option for additions, as r
   for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed, defect)).toEqual([]);
 });
 
-/** Loses the response to the first attempt of each addition. */
+/**
+ * Loses the response to the first attempt of each addition. A node recognizes a retry by its
+ * version, so with `restamps`, which gives the retry a new version, it adds a second time.
+ */
 function losingResponses({ restamps }: { readonly restamps: boolean }): Defect {
   const lost = buildFailureResponse('UNAVAILABLE', 'unknown', 'the response was lost');
   return {

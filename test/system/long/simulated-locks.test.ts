@@ -1,3 +1,6 @@
+// Simulates locks under random faults. `problemsOf` lists the violated invariants of one seed. A
+// `Defect` is a bug that a test plants to prove that the simulation notices it.
+
 import { expect, test } from 'vitest';
 import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
@@ -27,6 +30,7 @@ test('with a planted defect that overstates the age of locks, the simulation fin
     name: 'locks look older than they are',
     peer: (peer) =>
       withAlteredApplyResponses(peer, (_call, answer) =>
+        // 2 s is the longest time to live that the workload uses, so every lock looks expired.
         answer.kind === 'applied' ? { ...answer, lockAgeMs: 2_000 } : answer,
       ),
   };

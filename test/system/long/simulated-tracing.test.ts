@@ -48,7 +48,7 @@ async function spansOf(options: SimRunOptions): Promise<Span[]> {
   const traced = await run({ ...options, defect: tracing });
   expect(traced.violations).toEqual([]);
   expect(traced.history).toEqual(plain.history);
-  // Trace ids make frames longer, so the hashes of the two runs differ.
+  // Trace ids make frames longer, so compare the runs' numbers of events instead of their hashes.
   expect(traced.events).toBe(plain.events);
   return [...trace.spans, ...[...observers.values()].flatMap((one) => one.trace(trace.traceId))];
 }
@@ -61,7 +61,9 @@ test('if no process crashes, every span has its parent, in retries, hedges and r
   const faults = ['pause', 'cut', 'delay', 'reset'] as const;
   const shape = { replication: 3, upgrades: false, spares: 0, faultGapMs: 300 };
   const spans = await spansOf({ seed: 2, nodes: 3, faultsMs: 3_000, faults, shape });
+  // A root span has the parent id ''.
   const ids = new Set(['', ...spans.map(({ spanId }) => spanId)]);
+  // The recorder gives the SDK's own spans the node name `kvctl`.
   const ofNodes = spans.filter(({ node }) => node !== 'kvctl');
   // The run ends while the last answers are on their way.
   const untilMs = Math.max(...ofNodes.map(({ atMs }) => atMs)) - 1_000;
@@ -69,6 +71,8 @@ test('if no process crashes, every span has its parent, in retries, hedges and r
   expect(new Set(spans.flatMap(({ texts }) => texts['quorate.reason'] ?? []))).toEqual(
     new Set(['hedge', 'repair']),
   );
+  // Only the span of an attempt names a server. Attempts that share a parent show that a request
+  // was retried or hedged.
   const attempts = spans.filter(({ texts }) => 'server.port' in texts);
   expect(new Set(attempts.map(({ parentId }) => parentId)).size).toBeLessThan(attempts.length);
 });

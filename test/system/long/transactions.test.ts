@@ -2,6 +2,7 @@ import { join } from 'node:path';
 import { Client, credentials, type MethodDefinition, type ServiceDefinition } from '@grpc/grpc-js';
 import { loadSync } from '@grpc/proto-loader';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
+import { EXIT } from '../../../cli/output/failure.js';
 import { DecisionRounds } from '../../../src/coordinator/transactions/decision-rounds.js';
 import { connect, KvError, SagaAbort, type Kv } from '../../../src/index.js';
 import { around } from '../../features/transactions/interference.js';
@@ -55,15 +56,17 @@ test('kvctl transact writes all lines or none', async () => {
     { op: 'put', key: 'order', value: 'placed', ttl: '1h' },
     { op: 'del', key: 'cart' },
   ];
+  // The fourth line is invalid, because its check has no condition.
   const bad = await onCluster('transact', ...order, { op: 'check', key: 'a' });
-  expect([bad.code, bad.stderr]).toEqual([2, expect.stringContaining('line 4')]);
+  expect([bad.code, bad.stderr]).toEqual([EXIT.usage, expect.stringContaining('line 4')]);
   const { requestId, version } = JSON.parse(
     (await onCluster('transact -o json', ...order)).stdout,
   ) as Record<string, string>;
   expect((await onCluster(`outcome ${requestId}`)).stdout).toContain(version);
+  // The key exists now, so the check on the first line fails.
   const again = await onCluster('transact -o json', ...order);
   expect([again.code, JSON.parse(again.stdout)]).toMatchObject([
-    4,
+    EXIT.conflict,
     { committed: false, key: 'order', found: { version } },
   ]);
 });
@@ -78,6 +81,7 @@ test('a unary Commit that is sent twice with one id applies once', async () => {
   expect(await callUnary('Outcome', { key, requestId, ofCommit: true })).toMatchObject({
     result: 'APPLIED',
   });
+  // Without the id, it is a new transaction, whose condition fails.
   expect(await callUnary('Commit', { items })).toMatchObject({ key, found: { found: true } });
   expect(await callUnary('Commit', {})).toContain('must be 1 to 32');
   expect(await kv.get('unary')).toBe('');
@@ -91,7 +95,7 @@ test('kvctl saga shows a run whose undo fails as stuck', async () => {
   ];
   const stopping = new AbortController();
   const running = kv.saga('trip', steps, { onError: () => failures++ }).run('a/1', 'ada', stopping);
-  await eventually('the undo has failed twice', () => failures > 2);
+  await eventually('the undo has failed repeatedly', () => failures > 2);
   expect((await onCluster('saga list')).stdout).toMatch(/trip +a\/1 +stuck .*the bank is closed/);
   expect(JSON.parse((await onCluster('saga show trip a/1 -o json')).stdout)).toMatchObject({
     input: 'ada',
@@ -99,11 +103,13 @@ test('kvctl saga shows a run whose undo fails as stuck', async () => {
   });
   stopping.abort();
   await expect(running).rejects.toMatchObject({ code: 'CANCELLED', outcome: 'unknown' });
+  // A damaged record of the run is listed too.
   await kv.put('saga/trip/run/a/1', 'null');
   expect((await onCluster('saga list')).stdout).toMatch(/unreadable .*saga\/trip\/run\/a\/1/);
 });
 
 test('while a transaction cannot be decided, a blocked write, explain and doctor all report it', async () => {
+  // Until the test ends, every attempt to decide a transaction fails.
   around(DecisionRounds, 'decide', () =>
     Promise.reject(new KvError('NO_QUORUM', 'n4 unreachable')),
   );

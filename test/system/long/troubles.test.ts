@@ -1,6 +1,9 @@
 // Causes one problem after another in a real cluster, and checks that `kvctl doctor` and the alert
 // rules report it. `emptyQueries` lists the PromQL queries that have no result, so an empty string
 // means that all of them match.
+//
+// `diagnose` is the function behind doctor. Its findings are matched by their text or by their
+// name, such as `network-slow`.
 
 import { readFileSync, rmSync } from 'node:fs';
 import { connect as dial } from 'node:net';
@@ -84,7 +87,7 @@ function put({ endpoints }: Pick<Settings, 'endpoints'>, key = KEY): Promise<unk
 type Scenario = [
   name: string,
   provoke: (n2: InProcessNode, n3: InProcessNode) => unknown,
-  found: string[],
+  findings: string[],
   alerts: string[],
 ];
 
@@ -158,20 +161,22 @@ test.each<Scenario>([
     ['wrong-address'],
     ['NodeDown'],
   ],
-])('doctor and the alerts report %s', async (_, provoke, found, alerts) => {
+])('doctor and the alerts report %s', async (_, provoke, findings, alerts) => {
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
   const settings = settingsFor(cluster.endpoints.slice(0, 1));
   await put(cluster);
   await provoke(cluster.node('n2'), cluster.node('n3'));
   repeat((count) => put(cluster, Buffer.from(`k${count}`)));
-  await untilDoctorReports(settings, ...found);
+  await untilDoctorReports(settings, ...findings);
   const first = await fetchClusterStatus(settings);
   await Promise.allSettled([put(cluster)]);
   const allowed = [...alerts, ...LOAD_DEPENDENT_ALERTS].join('|');
+  // The expected alerts fire, and no others. In a healthy cluster, every panel of the dashboard has
+  // data.
   const queries = [
     ...alerts.map(firing),
     `absent(ALERTS{alertname!~"Quorate(${allowed})"})`,
-    ...(found.length === 0 ? panelQueries() : []),
+    ...(findings.length === 0 ? panelQueries() : []),
   ];
   expect(await emptyQueries(await refreshStatus(settings, first), queries)).toBe('');
 });
@@ -221,7 +226,7 @@ test('doctor names a hot key, and a client that overloads a node', async () => {
 
 test('doctor names a process that hangs, its pause afterwards, and a lack of file handles', async () => {
   await using cluster = await ProcessCluster.start(3);
-  const settings = settingsFor(cluster.endpoints, 1_500);
+  const settings = settingsFor(cluster.endpoints, /* timeoutMs */ 1_500);
   const n3 = cluster.node('n3');
   await n3.stop();
   n3.launch('ulimit -n 300; exec "$@"');
@@ -270,10 +275,13 @@ test('an hour later, doctor names an unfinished upgrade, and replicas that were 
 
 test('alerts report a certificate that expires soon, and a disk that is filling up', async () => {
   await using secure = await InProcessCluster.start(1, { tls: true, flags: { replication: 1 } });
+  // This certificate expires in two days.
   const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
   const settings = { ...settingsFor(secure.endpoints), identity };
   await untilAlertFires(settings, 'CertificateEnds');
   const look = await fetchClusterStatus(settings, () => sleep(1_000));
+  // The disk has 50 GB free. It is filling up if it has lost 10 MB since the report of a second
+  // earlier.
   for (const [written, query] of [
     [0, `absent(${firing('DiskFills')})`],
     [1e7, firing('DiskFills')],
@@ -288,10 +296,10 @@ test('alerts report a certificate that expires soon, and a disk that is filling 
 
 test('the probes of Kubernetes follow a node that joins and leaves', async () => {
   await using cluster = await ProcessCluster.start(3);
-  const [port, own, ...ports] = await freePorts(5);
+  const [port, n4Metrics, ...ports] = await freePorts(5);
   await Promise.all(cluster.nodes.map((node) => node.stop()));
   cluster.nodes.forEach((node, at) => node.launch(`exec "$@" --metrics-port ${ports[at]}`));
-  const flags = `--cluster test --node n4 --listen 127.0.0.1:${port} --metrics-port ${own} --seeds ${cluster.endpoints[0]}`;
+  const flags = `--cluster test --node n4 --listen 127.0.0.1:${port} --metrics-port ${n4Metrics} --seeds ${cluster.endpoints[0]}`;
   const n4 = new NodeProcess('n4', `127.0.0.1:${port}`, [
     ...flags.split(' '),
     '--data',
@@ -300,14 +308,18 @@ test('the probes of Kubernetes follow a node that joins and leaves', async () =>
   await using _ = { [Symbol.asyncDispose]: async () => void (await n4.stop('SIGKILL')) };
   n4.launch();
   for (const at of ports) await eventually('a member is ready', () => probe('readiness', at));
-  await eventually('n4 has started', () => probe('startup', own));
+  await eventually('n4 has started', () => probe('startup', n4Metrics));
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   await kv.putMany(Array.from({ length: 500 }, (__, i) => [`k${i}`, 'v'] as const));
+  // Records each combination of n4's liveness and the readiness of the three first members.
   const seen = new Set<string>();
   repeat(async () =>
     seen.add(
       (
-        await Promise.all([probe('liveness', own), ...ports.map((at) => probe('readiness', at))])
+        await Promise.all([
+          probe('liveness', n4Metrics),
+          ...ports.map((at) => probe('readiness', at)),
+        ])
       ).join(),
     ),
   );
@@ -317,12 +329,12 @@ test('the probes of Kubernetes follow a node that joins and leaves', async () =>
     });
     expect(`${String(code)} ${stderr}`).toMatch(/^0 /);
   };
-  expect(await probe('readiness', own)).toBe(false);
+  expect(await probe('readiness', n4Metrics)).toBe(false);
   await change(`add n4=${n4.endpoint}/z4`);
-  await eventually('n4 is ready', () => probe('readiness', own));
+  await eventually('n4 is ready', () => probe('readiness', n4Metrics));
   expect([...seen]).toEqual(['true,true,true,true']);
   await change('remove n4');
-  await eventually('n4 is not ready', async () => !(await probe('readiness', own)));
+  await eventually('n4 is not ready', async () => !(await probe('readiness', n4Metrics)));
   // The others gain partitions now, and are not ready while they fill them.
   for (const at of ports) await eventually('a member is ready again', () => probe('readiness', at));
   expect([...seen].filter((passed) => passed.startsWith('false'))).toEqual([]);

@@ -74,7 +74,8 @@ test('after a burst, V8 does not allocate the requests of a tuned node in the ol
     const node = await serve(entry, ['--trace-pretenuring-statistics']);
     await getsThenPuts(node.endpoint, []);
     await node.stop();
-    // Node.js can collect once before it runs any code, which is too little for a decision.
+    // "=> tenure" is V8's decision to allocate in the old generation. The one collection that may
+    // run before the tuning is not enough for such a decision.
     expect(node.output.includes('=> tenure'), entry).toBe(entry !== 'kvctl.js');
   }
 });
@@ -83,6 +84,9 @@ test('with tuning, objects keep fast properties although full collections follow
   skip,
 }) => {
   skip(Number.parseInt(process.versions.node) < 22, 'Node.js 20 lacks the flag');
+  // V8 sizes a class by its first seven objects. If a full collection finds none of them alive,
+  // later objects with over 12 private fields become hash tables. The program collects after the
+  // sixth.
   const fields = Array.from({ length: 30 }, (_, at) => `#field${at} = 0;`).join(' ');
   for (const isTuned of [false, true]) {
     const program = `

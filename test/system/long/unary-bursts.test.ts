@@ -56,7 +56,7 @@ async function longPollOf({ endpoint, clientIdentity }: NodeProcess): Promise<st
   const caller = new UnaryCaller({ ...systemPorts, endpoint, tls }, 60_000);
   onTestFinished(() => caller.close());
   const request = { prefix: Buffer.from('~'), fromNow: true };
-  const { token } = await call(caller, KV_SERVICE.changes, request, 'none');
+  const { token } = await call(caller, KV_SERVICE.changes, request, /* outcome */ 'none');
   const poll = KV_SERVICE.changes.request.encode({ ...request, token, waitMs: 30_000 });
   return Buffer.from(poll.finish()).toString('hex');
 }
@@ -88,13 +88,17 @@ describe.each([
   describe.each(['TLS', 'no TLS'])('with %s', (security) => {
     test('20,000 puts at once succeed, and the node uses less than twice its --memory', async () => {
       const node = await startNode(security);
-      expect(await load(node, 40, 0, 500)).toEqual({ 'Put OK': 20_000 });
+      expect(await load(node, /* connections */ 40, /* polls */ 0, /* puts */ 500)).toEqual({
+        'Put OK': 20_000,
+      });
       expect(peakMibOf(node)).toBeLessThan(2 * BUDGET_MIB);
     });
 
     test('puts succeed while long polls use up all the capacity that a node allows them', async () => {
       const node = await startNode(security);
-      expect(await load(node, 20, 150, 50)).toEqual({ 'Put OK': 1_000 });
+      expect(await load(node, /* connections */ 20, /* polls */ 150, /* puts */ 50)).toEqual({
+        'Put OK': 1_000,
+      });
     });
   });
 });

@@ -28,6 +28,7 @@ describe.each(RELEASES)('a cluster of release %s', (release) => {
     'cannot forward calls, and doctor says so when it reaches only one node',
     async () => {
       await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));
+      // Through the tunnel, kvctl reaches only n1.
       using tunnel = await openTunnel(cluster.endpoints);
       const { stdout, stderr } = await tunnel.kvctl('doctor');
       expect(stdout).toContain('3 of 3 replicas are serving');
@@ -65,6 +66,7 @@ describe('a cluster of an earlier folder format', () => {
     );
     await n3.stop();
     expect(await onN1('cluster finalize --dead n3')).toMatch(/^0: The upgrade is finalized/);
+    // n3 still runs 0.1.0. With an empty folder it starts, but the others refuse it.
     rmSync(join(cluster.folder, 'n3'), { recursive: true });
     n3.launch();
     await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
@@ -73,6 +75,7 @@ describe('a cluster of an earlier folder format', () => {
 
     await restartWith(n3, earlier);
     expect(await n3.ended()).not.toBe(0);
+    // The current release has converted the folder, so 0.1.0 cannot open it.
     expect(n3.log).toContain('the data folder has format 5');
     await restartWith(n3, KVCTL);
     await cluster.ready();

@@ -1,3 +1,6 @@
+// `kvctl repair --accept-loss` gives up damaged records. The outcome of its error is `none` if it
+// has changed nothing, and otherwise `unknown`.
+
 import { expect, onTestFinished, test } from 'vitest';
 import { acceptLoss } from '../../../cli/commands/repair/accept-loss.js';
 import type { Settings } from '../../../cli/options/settings.js';

@@ -2,6 +2,10 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { AcknowledgedPrefix } from '../../../cli/commands/import/acknowledged-prefix.js';
 
+/** The records that an earlier run of the import has finished. */
+const EARLIER_RECORDS = 5;
+const RECORD_BYTES = 10;
+
 test('the prefix ends before the first record that is not done, in whatever order records end', () => {
   fc.assert(
     fc.property(
@@ -12,16 +16,16 @@ test('the prefix ends before the first record that is not done, in whatever orde
         ),
       ),
       (order) => {
-        // An earlier run has finished 5 records. Every record has 10 bytes.
-        const prefix = new AcknowledgedPrefix(5, 50);
+        const prefix = new AcknowledgedPrefix(EARLIER_RECORDS, EARLIER_RECORDS * RECORD_BYTES);
         const done = new Set<number>();
         for (const index of order) {
-          prefix.markDone(index + 5, (index + 6) * 10);
+          const endByte = (EARLIER_RECORDS + index + 1) * RECORD_BYTES;
+          prefix.markDone(EARLIER_RECORDS + index, endByte);
           done.add(index);
           let expected = 0;
           while (done.has(expected)) expected++;
-          expect(prefix.records).toBe(expected + 5);
-          expect(prefix.byte).toBe((expected + 5) * 10);
+          expect(prefix.records).toBe(EARLIER_RECORDS + expected);
+          expect(prefix.byte).toBe((EARLIER_RECORDS + expected) * RECORD_BYTES);
         }
       },
     ),

@@ -63,13 +63,14 @@ describe('the result of a line', () => {
       ok: true,
       op: 'put',
       key: 'a',
+      // In hexadecimal: the time, the logical counter, and the writer id.
       version: '000000000001-0002-0000000300000004',
       writtenAt: '1970-01-01T00:00:00.001Z',
       shadowedBy: '000000000002-0002-0000000300000004',
     });
   });
 
-  test('has the error, and whether the operation may have taken effect', () => {
+  test('has the error and its outcome, or the number of a line that could not be parsed', () => {
     const error = new KvError('INVALID_ARGUMENT', 'operations[4].key: must not be empty');
     expect(JSON.parse(formatResultLine(get, { ok: false, type: 'get', error }))).toMatchObject({
       ok: false,

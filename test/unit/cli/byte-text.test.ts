@@ -42,7 +42,7 @@ describe('bytes in JSON', () => {
   });
 });
 
-describe('bytes for people', () => {
+describe('bytes that are displayed to people', () => {
   test('never contain control characters', () => {
     fc.assert(
       fc.property(bytes, (value) => {

@@ -1,3 +1,6 @@
+// `kvctl lock NAME COMMAND` and `kvctl elect NAME COMMAND` run a child command. A `--` before it
+// keeps kvctl from parsing the child's options as its own.
+
 import { expect, test } from 'vitest';
 import { insertCommandSeparator } from '../../../cli/options/command-separator.js';
 import { createProgram } from '../../../cli/program.js';
@@ -9,8 +12,8 @@ test.each([
   ['--endpoints h:1 lock --as me x -ojson make', '--endpoints h:1 lock --as me x -ojson -- make'],
   ['elect chief ./run --observe', 'elect chief -- ./run --observe'],
   ['lock x make -- all', 'lock x -- make -- all'],
-])('"%s" gets -- before the command', (line, apart) => {
-  expect(insertCommandSeparator(createProgram(), line.split(' ')).join(' ')).toBe(apart);
+])('"%s" gets -- before the command', (line, expected) => {
+  expect(insertCommandSeparator(createProgram(), line.split(' ')).join(' ')).toBe(expected);
 });
 
 test.each([

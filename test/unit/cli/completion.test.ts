@@ -4,6 +4,7 @@ import { createProgram } from '../../../cli/program.js';
 
 const program = createProgram();
 
+/** Returns the completions of the last word, which is empty after a space. */
 function words(...line: string[]): string[] {
   return completeWords(program, line).words.map(([word]) => word);
 }

@@ -15,6 +15,7 @@ import { SETTINGS } from '../../../src/node/settings.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 const MEMBERS = 'n1=127.0.0.1:7101/z1,n2=127.0.0.1:7102/z2';
+/** The flags that every node needs. */
 const COMPLETE = { node: 'n1', members: MEMBERS, data: 'data' };
 
 let folder: string;
@@ -92,6 +93,7 @@ describe('the configuration of a node', () => {
       node: 'n1',
       listen: { host: '127.0.0.1', port: 7101 },
       members,
+      // `given` and `explicit` keep what was configured, which the cluster may later change.
       given: members,
       explicit: { members },
       seeds: [],
@@ -207,10 +209,10 @@ describe('the configuration of a node', () => {
     ['--members', { members: `${MEMBERS},n9=127.0.0.1:7101` }, 'names an address twice'],
     ['--max-value-bytes', { 'max-value-bytes': '9999999' }, '1 to 2097152'],
     ['--log-level', { 'log-level': 'loud' }, 'debug, info, warn or error'],
-  ])('refuses %s in %j, and says "%s"', (origin, flags, bound) => {
+  ])('refuses %s in %j, and says "%s"', (flag, flags, problem) => {
     const message = refusalOf({ flags: { ...COMPLETE, ...flags } });
-    expect(message).toContain(`${origin}: `);
-    expect(message).toContain(bound);
+    expect(message).toContain(`${flag}: `);
+    expect(message).toContain(problem);
   });
 
   test('refuses a node that is not in the member list, and names the members', () => {
@@ -275,7 +277,9 @@ describe('among the paths in the settings,', () => {
     expect(refusalOf(sourcesWithFile('data = "~other/data"'))).toContain('only ~ and ~/');
   });
 
-  test.each(['data', '~/data'])('a store at %s in the working folder is still found', (given) => {
+  // These paths normally resolve elsewhere. An existing store in the working folder wins, with a
+  // warning.
+  test.each(['data', '~/data'])('a store at %s in the working folder is used', (given) => {
     const sources = sourcesWithFile(`data = "${given}"`);
     createStoreIn(`work/${given}`);
     expect(load(sources).data).toBe(join(folder, 'work', given));
@@ -290,6 +294,8 @@ describe('among the paths in the settings,', () => {
   });
 
   test.each([
+    // A path is relative to the config file. One that exists only in the working folder causes a
+    // warning.
     ['n1.pem', 'etc/n1.pem', 0],
     ['n1.pem', 'work/n1.pem', 1],
     ['n1', 'etc/n1', 0],

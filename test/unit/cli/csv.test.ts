@@ -1,3 +1,7 @@
+// Reads CSV as `kvctl import` does. The options `key` and `value` are its `--key` and `--value`,
+// and `chunkBytes` is the size of the pieces in which the input arrives. `readStoredEntries` gives
+// "KEY = VALUE" for each row, and `readRecordLines` gives "LINE: JSON" or "LINE: PROBLEM".
+
 import { describe, expect, test } from 'vitest';
 import { readInput, readStoredEntries, readRecordLines } from './read-input.js';
 

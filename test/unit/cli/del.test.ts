@@ -1,3 +1,6 @@
+// The outcome of an error is `none` if nothing was deleted, and `unknown` if something may have
+// been.
+
 import { expect, test } from 'vitest';
 import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -11,28 +14,28 @@ const failed = (outcome: 'none' | 'unknown') => ({
 });
 
 /**
- * Deletes 2,500 keys of a fake cluster, in batches of 1,000. `answer` returns the result of each
+ * Deletes 2,500 keys of a fake cluster, in batches of 1,000. `resultOf` returns the result of each
  * delete, given its index.
  */
-function deleteWith(answer: (at: number) => unknown, signal = new AbortController().signal) {
+function deleteWith(resultOf: (at: number) => unknown, signal = new AbortController().signal) {
   let sent = 0;
   const kv = {
     async *scan() {
       for (let at = 0; at < 2_500; at++) yield { key: Buffer.from(`k/${at}`) };
     },
-    batch: async (operations: unknown[]) => operations.map(() => answer(sent++)),
+    batch: async (operations: unknown[]) => operations.map(() => resultOf(sent++)),
   };
   return deleteByPrefix(kv as unknown as Cluster, Buffer.from('k/'), signal);
 }
 
 test('del --prefix completes its batch after a signal, and says how many keys it has deleted', async () => {
   const stop = new AbortController();
-  const answer = (at: number) => {
+  const resultOf = (at: number) => {
     if (at === 1_200) stop.abort('SIGINT');
     return DONE;
   };
-  await expect(deleteWith(answer, stop.signal)).rejects.toMatchObject({
-    exitCode: 130,
+  await expect(deleteWith(resultOf, stop.signal)).rejects.toMatchObject({
+    exitCode: 130, // 128 plus the number of SIGINT, as in a shell.
     outcome: 'unknown',
     message: 'SIGINT: 2,000 keys deleted',
   });
@@ -40,6 +43,7 @@ test('del --prefix completes its batch after a signal, and says how many keys it
 
 test.each([
   [
+    // The second batch is completed, and the third is not sent.
     'one of many deletes fails',
     (at: number) => (at === 1_200 ? failed('none') : DONE),
     '1,999 keys deleted, then: ',
@@ -52,8 +56,8 @@ test.each([
     'unknown',
   ],
   ['all deletes fail without effect', () => failed('none'), '', 'none'],
-])('if %s, del --prefix reports what it may have deleted', async (_, answer, done, outcome) => {
-  await expect(deleteWith(answer)).rejects.toMatchObject({
+])('if %s, del --prefix reports what it may have deleted', async (_, resultOf, done, outcome) => {
+  await expect(deleteWith(resultOf)).rejects.toMatchObject({
     message: `${done}too few replicas`,
     outcome,
   });

@@ -11,6 +11,7 @@ import { KvError, type ErrorCode } from '../../../src/core/errors.js';
 
 describe('the exit code', () => {
   test.each([
+    // 1: any other error, 2: wrong usage, 5: unavailable, 6: timed out, 7: refused or incompatible.
     ['INVALID_ARGUMENT', 2],
     ['NO_QUORUM', 5],
     ['UNAVAILABLE', 5],
@@ -67,7 +68,7 @@ describe('an error', () => {
     ]);
   });
 
-  test('of the system names the file, and not the system call', () => {
+  test('of the operating system names the file, and not the system call', () => {
     const failure = failureOf(() => readFileSync('/no/such/file'));
     expect(formatErrorLines(errorView(failure))[0]).toBe(
       'error: /no/such/file: no such file or directory [ENOENT]',

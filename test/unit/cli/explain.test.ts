@@ -1,3 +1,6 @@
+// `kvctl explain` shows each replica's copy of a key. It first asks one coordinator (`explain`),
+// and then directly asks the replicas that did not respond to it (`explainLocal`).
+
 import { expect, test, vi } from 'vitest';
 import { gatherCopies } from '../../../cli/admin/gather-copies.js';
 import type { Settings } from '../../../cli/options/settings.js';
@@ -29,7 +32,7 @@ test('if a replica is frozen, the two steps of explain together take no longer t
   expect(nowMs).toBe(40);
 });
 
-test('a stage whose vote was withdrawn is undecided, because the other replicas may commit it', () => {
+test('explain shows a stage whose vote was withdrawn as undecided, because the other replicas may commit it', () => {
   const stage = { key: new Uint8Array(64), coordinatorId: 'n1', vote: 'withdrawn' };
   // Only the parts of a node that the handler reads.
   const node = {

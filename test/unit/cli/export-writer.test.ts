@@ -1,3 +1,6 @@
+// `write` formats entries as `kvctl export` does, and `readInput` parses text as `kvctl import`
+// does. With `valuesOnly`, an export has only the values, each of which must be a JSON record.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { createExportWriter, type ExportPlan } from '../../../cli/commands/import/export-writer.js';
@@ -32,6 +35,7 @@ function write(plan: Partial<ExportPlan>, entries: readonly Entry<Uint8Array>[])
   return entries.map((one) => writer.entry(one)).join('') + writer.end();
 }
 
+/** Imports the text, and returns "KEY=VALUE EXPIRY" for each entry, with key and value in hex. */
 async function readBack(text: string, format: RecordFormat): Promise<string[]> {
   const { records, notes } = await readInput(text, { name: `x.${format}`, chunkBytes: 1_000 });
   expect(notes).toEqual([]);

@@ -11,6 +11,11 @@ test('a finalize that may have taken effect warns against a downgrade', () => {
 
 test('the advice of a node that refuses to finalize reaches the operator', () => {
   const refusal = new KvError('UNAVAILABLE', 'without n3', { advice: 'Name it with --dead.' });
-  const arrived = errorFromStatus(errorToStatus(refusal, 'n1'), 'n1', 'unknown');
+  // The error travels from the node to kvctl as a gRPC status.
+  const arrived = errorFromStatus(
+    errorToStatus(refusal, 'n1'),
+    'n1',
+    /* default outcome */ 'unknown',
+  );
   expect(withFinalizeAdvice(arrived).advice).toBe('Name it with --dead.');
 });

@@ -1,3 +1,10 @@
+// Reads the exports of etcd and Consul as `kvctl import` does. The option `from` is its `--from`,
+// and `chunkBytes` is the size of the pieces in which the input arrives. `readStoredEntries` gives
+// "KEY = VALUE" for each entry.
+//
+// The exports use base64: `L2EvYg==` is "/a/b", `w7w=` is "ü", `YQ==` is "a" and `Yg==` is "b".
+// `/w==` is the byte 0xff, which is not UTF-8 and so appears as U+FFFD.
+
 import { describe, expect, test } from 'vitest';
 import { readInput, readStoredEntries } from './read-input.js';
 
@@ -55,13 +62,15 @@ describe('an export of etcdctl', () => {
 
   test('without any value is refused, unless --from etcd-keys is given', async () => {
     const text = `${HEADER},"kvs":[{"key":"YQ=="},{"key":"Yg=="}],"count":2}`;
-    const whole = { chunkBytes: 1_000 };
-    await expect(readInput(text, { ...whole, from: 'etcd' })).rejects.toThrow('no key has a value');
-    expect(await readStoredEntries(text, { ...whole, from: 'etcd-keys' })).toEqual([
+    const inOneChunk = { chunkBytes: 1_000 };
+    await expect(readInput(text, { ...inOneChunk, from: 'etcd' })).rejects.toThrow(
+      'no key has a value',
+    );
+    expect(await readStoredEntries(text, { ...inOneChunk, from: 'etcd-keys' })).toEqual([
       'a = ',
       'b = ',
     ]);
-    expect(await readStoredEntries(ETCD, { ...whole, from: 'etcd-keys' })).toEqual([
+    expect(await readStoredEntries(ETCD, { ...inOneChunk, from: 'etcd-keys' })).toEqual([
       '/a/b = ü',
       '\ufffd = ',
     ]);
@@ -70,6 +79,7 @@ describe('an export of etcdctl', () => {
   test.each([
     ['[]', 'does not look like output of etcdctl'],
     [ETCD + ETCD, 'unexpected data after the end of the array'],
+    // Truncated inside the array of keys, and after it.
     [ETCD.slice(0, -40), 'ends in the middle of its array'],
     [ETCD.slice(0, -5), 'unexpected data after the end of the array'],
   ])('is refused when it is %s', async (text, problem) => {
@@ -88,18 +98,18 @@ test('an import from Consul warns that flags are not stored, if a key has any', 
 });
 
 describe('an export of another store', () => {
-  const whole = { chunkBytes: 10_000 };
+  const inOneChunk = { chunkBytes: 10_000 };
 
   test('is recognized, so that its encoded values are not stored by mistake', async () => {
-    await expect(readInput(ETCD, whole)).rejects.toThrow('an export of etcd');
-    await expect(readInput(CONSUL, whole)).rejects.toThrow('an export of consul');
-    await expect(readInput(CONSUL, { ...whole, key: '{key}' })).rejects.toThrow('of consul');
+    await expect(readInput(ETCD, inOneChunk)).rejects.toThrow('an export of etcd');
+    await expect(readInput(CONSUL, inOneChunk)).rejects.toThrow('an export of consul');
+    await expect(readInput(CONSUL, { ...inOneChunk, key: '{key}' })).rejects.toThrow('of consul');
     const long = CONSUL.replace('w7w=', 'w7w8'.repeat(5_000));
-    await expect(readInput(long, whole)).rejects.toThrow('of consul');
+    await expect(readInput(long, inOneChunk)).rejects.toThrow('of consul');
   });
 
   test('is stored without decoding if --format is given', async () => {
-    expect(await readStoredEntries(CONSUL, { ...whole, format: 'json' })).toEqual([
+    expect(await readStoredEntries(CONSUL, { ...inOneChunk, format: 'json' })).toEqual([
       'app/name = w7w=',
       'app/ = ',
     ]);

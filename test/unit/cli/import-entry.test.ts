@@ -1,3 +1,7 @@
+// `toImportEntry` turns an input record into the key and value to store. Its plan has the options
+// of `kvctl import`: `key` is `--key`, `valueField` is the path in `--value`, and `ttlMs` is
+// `--ttl`.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { formatExportEntry } from '../../../cli/commands/import/export-writer.js';
@@ -10,6 +14,7 @@ function recordOf(json: string) {
   return { line: 1, endByte: json.length, value: JSON.parse(json) as unknown, json };
 }
 
+/** Returns "KEY = VALUE", or the reason why the record is rejected. */
 function formatEntry(entry: ReturnType<typeof toImportEntry>): string {
   return entry.ok
     ? `${Buffer.from(entry.key).toString()} = ${Buffer.from(entry.value).toString()}`
@@ -69,6 +74,7 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","ttl":"30s"}', { ttlMs: 30_000 }],
     ['{"key":"a","value":"b","ttlMs":30}', { ttlMs: 30 }],
     ['{"key":"a","value":"b","expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
+    // -1 means that the key never expires.
     ['{"key":"a","value":"b","ttl":-1}', undefined],
     ['{"key":"a","value":"b","ttl":"30s","ttlMs":30000}', { ttlMs: 30_000 }],
     ['{"key":"a","value":"b","ttlMs":30,"expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
@@ -104,6 +110,7 @@ describe('an imported record', () => {
   });
 
   test.each([
+    // `w7w=` is "ü" in base64. It is decoded only if the field `base64` says true.
     ['"w7w=","base64":true', 'ü'],
     ['"w7\\nw","base64":"TRUE"', 'ü'],
     ['"w7w=","base64":false', 'w7w='],

@@ -1,3 +1,7 @@
+// Tests which fields of its records `kvctl import` uses. `ttl('f:s')` stands for the option
+// `--ttl-field f:s`, which reads the field `f` as seconds, and `expires` for `--expires-field`. The
+// numbers 1,800,000,000 (seconds) and 1.8e12 (milliseconds) are the Unix time of 2027-01-15T08:00Z.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
@@ -19,6 +23,7 @@ const ENTRIES: ImportPlan = { key: undefined, valueField: undefined, ttlMs: unde
 const WHOLE: ImportPlan = { ...ENTRIES, key: parseKeyTemplate('u/{id}') };
 const EXPIRED = { expiresAtMs: 1 };
 
+/** Returns the warnings about unused fields that an import of these records prints. */
 function warnings(plan: ImportPlan, ...records: unknown[]): string[] {
   const unused = new UnusedFields(plan);
   return [...records.flatMap((record) => unused.inspect(record)), ...unused.end()];
@@ -29,6 +34,7 @@ describe('the expiry in a field', () => {
     [ttl('f:s'), 30, { ttlMs: 30_000 }],
     [ttl('f:h'), '1.5', { ttlMs: 5_400_000 }],
     [ttl('f'), '30s', { ttlMs: 30_000 }],
+    // A TTL of -1 means no expiry, and any other negative one that the key has expired.
     [ttl('f:s'), -1, undefined],
     [ttl('f:ms'), '-1', undefined],
     [ttl('f:s'), '', undefined],
@@ -134,7 +140,7 @@ describe('an option whose field no record has', () => {
     expect(() => warnings(both, { id: 1, at: 2e9 }, { id: 2, ttl: 5 })).toThrow(MISSING);
   });
 
-  test('is found in a file before the import, but not if the last record has the field', async () => {
+  test('fails the check before the import of a file, which passes if even the last record has the field', async () => {
     const folder = tempFolder();
     const check = async (text: string): Promise<void> => {
       const path = join(folder, 'in.jsonl');
@@ -143,6 +149,7 @@ describe('an option whose field no record has', () => {
       const source = { fields: [] as readonly string[] } as SourceOptions;
       await checkExpiryFields(input, misspelt, source).finally(() => input.chunks.destroy());
     };
+    // 600 KB, so that the check must read several chunks.
     const many = `{"id":1,"text":"${'x'.repeat(1_000)}"}\n`.repeat(600);
     await expect(check(many)).rejects.toThrow(MISSING);
     await expect(check(`${many}{"id":2,"tll":5}`)).resolves.toBeUndefined();

@@ -1,5 +1,8 @@
 // Tests the input forms that need an option of `kvctl import`: short CSV rows (`--pad-rows`), CSV
 // without a header (`--columns`), and an array inside an object (`--array`).
+//
+// `readInput` parses text as the import does, in pieces of `chunkBytes`, and `key` is its `--key`.
+// `readRecordLines` gives "LINE: JSON" or "LINE: PROBLEM" for each record.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -122,6 +125,7 @@ describe('an array inside a JSON object', () => {
     });
     await fc.assert(
       fc.asyncProperty(cases, async ({ before, after, users, gap, chunkBytes }) => {
+        // The wanted array is at `ü".users`. The other fields named `users` are decoys.
         const whole = { before, users: [0], list: [{ 'ü"': { users } }], 'ü"': { users, after } };
         const text = JSON.stringify(whole, null, gap);
         expect(await valuesOf(text, { array: 'ü".users', chunkBytes })).toEqual(
@@ -132,11 +136,12 @@ describe('an array inside a JSON object', () => {
     );
   });
 
-  test('has the lines and offsets of the file, through several objects', async () => {
+  test('has the lines and offsets of the file, also if the file has several such objects', async () => {
     const text = `\ufeff${TEXT}\n${TEXT}\n`;
     const { records } = await readInput(text, { key, array });
     const bytes = Buffer.from(text);
     expect(
+      // Each record is 8 bytes long, so it must be the 8 bytes before its `endByte`.
       records.map(({ line, endByte }) => `${line} ${bytes.toString('utf8', endByte - 8, endByte)}`),
     ).toEqual(['1 {"id":1}', '2 {"id":2}', '3 {"id":1}', '4 {"id":2}']);
   });

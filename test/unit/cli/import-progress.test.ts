@@ -1,9 +1,13 @@
+// An interrupted `kvctl import` resumes at its first unfinished record. Each `open()` is a new run
+// of the same import, which reads what the previous run has saved.
+
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
 import { DuplicateKeys, ImportProgress } from '../../../cli/commands/import/import-progress.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
+/** Starts the records with these indexes, counted from 0. Each is one line of 10 bytes. */
 function startRecords(progress: ImportProgress, ...indexes: number[]): void {
   for (const index of indexes) {
     progress.recordStarted(index, {
@@ -41,6 +45,7 @@ describe('the progress of an import', () => {
     first.close();
 
     const second = open();
+    // Record 2 was unfinished, so the run skips only records 0 and 1, which are 20 bytes.
     expect([second.resumedAfter, second.byte, second.rejectedInAllRuns]).toEqual([2, 20, 1]);
     startRecords(second, 2, 3);
     second.recordRejected(2, 'worse');
@@ -67,6 +72,7 @@ describe('the progress of an import', () => {
     first.close();
 
     const second = open();
+    // The rejected record 2 follows the unfinished record 1, so this run reads it again.
     expect([second.resumedAfter, second.rejectedInAllRuns]).toEqual([1, 0]);
     startRecords(second, 1, 2);
     second.recordStored(1);
@@ -88,7 +94,9 @@ describe('the progress of an import', () => {
 describe('duplicate keys', () => {
   test('are counted, and the first ones are named', () => {
     const keys = new DuplicateKeys();
-    ['a', 'b', 'a', 'a', 'c', 'b'].forEach((key, at) => keys.add(Buffer.from(key), at + 1));
+    ['a', 'b', 'a', 'a', 'c', 'b'].forEach((key, at) =>
+      keys.add(Buffer.from(key), /* line */ at + 1),
+    );
     expect(keys.count).toBe(3);
     expect(keys.examples).toEqual([
       { line: 3, key: 'a' },
@@ -99,8 +107,9 @@ describe('duplicate keys', () => {
   });
 
   test('may be undercounted if there are too many keys to remember', () => {
-    const keys = new DuplicateKeys(2);
-    for (const key of ['a', 'b', 'c', 'c', 'a']) keys.add(Buffer.from(key), 1);
+    const keys = new DuplicateKeys(/* capacity */ 2);
+    for (const key of ['a', 'b', 'c', 'c', 'a']) keys.add(Buffer.from(key), /* line */ 1);
+    // Only a and b are remembered, so the second c is missed.
     expect([keys.count, keys.isFull]).toEqual([1, true]);
   });
 

@@ -1,3 +1,7 @@
+// `ImportPump` sends the puts of `kvctl import`, here two at a time. `offer` returns undefined if
+// it has started the put. Otherwise it returns a promise, after which the record must be offered
+// again. `drain` waits for all puts, and `giveUpMs: 0` disables retries.
+
 import { describe, expect, test, vi } from 'vitest';
 import { ImportPump, type PumpOptions } from '../../../cli/commands/import/import-pump.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -23,6 +27,7 @@ class FakeKv {
     });
   }
 
+  /** Removes and returns the oldest put. */
   take(): Put {
     return this.puts.shift() as Put;
   }
@@ -38,7 +43,7 @@ function start(options: Partial<PumpOptions> = {}) {
     onRejected: (index, error) => events.push(`rejected ${index}: ${error.message}`),
     onExpired: (index) => events.push(`expired ${index}`),
     onRetryingChange: (error) =>
-      events.push(error === undefined ? 'well again' : `trouble ${error.code}`),
+      events.push(error === undefined ? 'recovered' : `retrying ${error.code}`),
     onFailure: (error) => events.push(`failed: ${(error as Error).message}`),
     ...options,
   });
@@ -49,6 +54,7 @@ function start(options: Partial<PumpOptions> = {}) {
 
 describe('the puts of an import', () => {
   test.each([
+    // The second put succeeds, fails but may have taken effect, or fails without effect.
     ['stored', true],
     ['unknown', true],
     ['none', false],
@@ -103,11 +109,12 @@ describe('the puts of an import', () => {
     await expect.poll(() => kv.puts.length).toBe(1);
     kv.take().succeed();
     await pump.drain();
-    expect(events).toEqual(['trouble NO_QUORUM', 'well again', 'done 0']);
+    expect(events).toEqual(['retrying NO_QUORUM', 'recovered', 'done 0']);
   });
 
   test('cause no warning of Node.js when many wait to be retried', async () => {
     using warn = vi.spyOn(process, 'emitWarning');
+    // Node.js warns if a signal has more than ten listeners.
     const { kv, pump, offer } = start({ concurrency: 20 });
     for (let index = 0; index < 20; index++) void offer(index, `k${index}`);
     for (const put of kv.puts.splice(0)) put.fail(new KvError('UNAVAILABLE', 'all are down'));
@@ -130,7 +137,8 @@ describe('the puts of an import', () => {
 
   test('with an expiry in the past count as expired, and with one too far away as rejected', async () => {
     const { kv, events, pump } = start();
-    for (const [index, expiresAtMs] of [1_000, 2 ** 47].entries()) {
+    const [pastMs, farFutureMs] = [1_000, 2 ** 47];
+    for (const [index, expiresAtMs] of [pastMs, farFutureMs].entries()) {
       expect(
         pump.offer(index, Buffer.from('a'), Buffer.from('v'), { expiresAtMs }),
       ).toBeUndefined();

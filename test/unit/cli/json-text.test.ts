@@ -7,7 +7,7 @@ import {
   formatKeyNumber,
 } from '../../../cli/input/json-text.js';
 
-test('the members of an object keep their original text', () => {
+test('the members of an object, and fields that are found by a path, keep their original text', () => {
   fc.assert(
     fc.property(fc.dictionary(fc.string(), fc.jsonValue()), (record) => {
       const found = splitJsonMembers(compactJson(JSON.stringify(record, null, 1)));
@@ -20,11 +20,13 @@ test('the members of an object keep their original text', () => {
   expect(findFieldText('{"a":{"b":[1.10,{"c":1}]},"a.d":1e400}', ['a', 'b'])).toBe(
     '[1.10,{"c":1}]',
   );
+  // A member whose name is the whole dotted path wins over a nested one.
   expect(findFieldText('{"a":{"d":2},"a.d":1e400}', ['a', 'd'])).toBe('1e400');
   expect(findFieldText('{"a":1}', ['a', 'b'])).toBeUndefined();
 });
 
 test.each([
+  // A key gets JavaScript's form of the number, unless that form would lose digits.
   ['1.10', '1.1'],
   ['1.0', '1'],
   ['10e-1', '1'],

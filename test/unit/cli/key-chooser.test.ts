@@ -16,7 +16,7 @@ function draw(choose: (count: number) => number, count: number): number[] {
     const at = choose(count);
     times[at] = (times[at] ?? 0) + 1;
   }
-  // A rank outside of 0 to count - 1 would have added a member to the array.
+  // A rank outside of 0 to count - 1 would have added an element to the array.
   expect(Object.keys(times)).toHaveLength(count);
   return times;
 }
@@ -26,17 +26,18 @@ describe('zipfian ranks', () => {
     const count = 1_000;
     const zipf = new Zipf(new BenchRandom(1));
     const times = draw((n) => zipf.rank(n), count);
+    // The sum of all weights. The formula counts ranks from 1, and `zipf.rank` from 0.
     let zeta = 0;
     for (let i = 1; i <= count; i++) zeta += i ** -0.99;
     // The algorithm is exact for the first two ranks, and approximates the others.
-    for (const [rank, within] of [
+    for (const [rank, tolerance] of [
       [0, 0.05],
       [1, 0.05],
       [9, 0.3],
       [99, 0.5],
     ] as const) {
       const expected = (DRAWS * (rank + 1) ** -0.99) / zeta;
-      expect(Math.abs((times[rank] ?? 0) - expected) / expected).toBeLessThan(within);
+      expect(Math.abs((times[rank] ?? 0) - expected) / expected).toBeLessThan(tolerance);
     }
   });
 

@@ -1,3 +1,7 @@
+// A key template is the `--key` of `kvctl import`. `{name}` stands for a field of the record, and
+// doubled braces for literal ones. The last argument of `renderKey` is the record's JSON text,
+// which matters only for the digits of numbers.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { parseKeyTemplate, renderKey } from '../../../cli/commands/import/key-template.js';
@@ -45,6 +49,7 @@ describe('a key template', () => {
   });
 
   test.each([
+    // The template, a record, and the key that the user probably meant.
     ['order/{{customer}}/{id}', { customer: 7, id: 1 }, 'order/{7}/1'],
     ['order/{{customer}}/{id}', { Customer: '7', id: '1' }, 'order/{7}/1'],
     ['{id}/{{to.city}}', { to: { city: 'Bern' }, id: 1 }, '1/{Bern}'],

@@ -3,7 +3,7 @@ import { formatWaitingMessage } from '../../../cli/output/lease-view.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Entry } from '../../../src/index.js';
 
-const at = (wallMs: number) => ({ wallMs, logical: 0, writerHi: 0, writerLo: 1 });
+const versionAt = (wallMs: number) => ({ wallMs, logical: 0, writerHi: 0, writerLo: 1 });
 const RENEWED_MS = 1_700_000_005_000;
 
 function entry(value: string): Entry<Uint8Array> {
@@ -11,13 +11,14 @@ function entry(value: string): Entry<Uint8Array> {
     key: Buffer.from('lock/jobs'),
     keyText: 'lock/jobs',
     value: Buffer.from(value),
-    version: at(RENEWED_MS),
+    version: versionAt(RENEWED_MS),
   };
 }
 
 describe('the message while waiting for a lock', () => {
   test('says who holds it, since when, and when it is free if the holder has died', () => {
-    const token = formatVersion(at(1_700_000_000_000));
+    // The token dates from the acquisition, 5 s before the renewal. `value` is the holder's name.
+    const token = formatVersion(versionAt(1_700_000_000_000));
     const record = { holder: 'x', ttlMs: 10_000, token, value: 'db1:4711' };
     expect(
       formatWaitingMessage('lock jobs', entry(JSON.stringify(record)), RENEWED_MS + 2_000),

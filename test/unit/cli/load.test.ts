@@ -20,7 +20,7 @@ describe('a closed loop', () => {
         await Promise.resolve();
         underWay--;
       },
-      4,
+      /* inFlight */ 4,
       { operations: 50, durationMs: FOR_EVER },
     );
     expect([begun, most, underWay]).toEqual([50, 4, 0]);
@@ -32,7 +32,7 @@ describe('a closed loop', () => {
       begun++;
       return Promise.resolve();
     };
-    await runClosedLoop(run, 1, { operations: FOR_EVER, durationMs: 0 });
+    await runClosedLoop(run, /* inFlight */ 1, { operations: FOR_EVER, durationMs: 0 });
     expect(begun).toBe(0);
   });
 });
@@ -49,7 +49,11 @@ describe('an open loop', () => {
       return due.length === 1 ? stalled : Promise.resolve();
     };
     // One at a time: no other operation can start while the first one stalls, although 20 are due.
-    const running = runOpenLoop(run, 1_000, 1, { operations: 20, durationMs: 20 });
+    const running = runOpenLoop(run, /* perSecond */ 1_000, /* inFlight */ 1, {
+      operations: 20,
+      durationMs: 20,
+    });
+    // Longer than the 20 ms in which the operations are due.
     const stallEndsMs = performance.now() + 30;
     await expect.poll(() => performance.now() >= stallEndsMs).toBe(true);
     expect(due).toHaveLength(1);
@@ -61,8 +65,15 @@ describe('an open loop', () => {
   });
 
   test('of no operations ends at once', async () => {
-    const extent = { operations: 0, durationMs: 1_000 };
-    expect(await runOpenLoop(() => expect.fail('nothing was due'), 1, 1, extent)).toBe(0);
+    const limit = { operations: 0, durationMs: 1_000 };
+    expect(
+      await runOpenLoop(
+        () => expect.fail('nothing was due'),
+        /* perSecond */ 1,
+        /* inFlight */ 1,
+        limit,
+      ),
+    ).toBe(0);
   });
 });
 

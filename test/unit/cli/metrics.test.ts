@@ -1,3 +1,7 @@
+// `STATUS` is a sample report of n1, and the source of the expected values. The node is
+// quarantined, its clock is 12.5 ms behind, and it has made 6 writes. Its one peer, n2, is
+// disconnected and suspected, was last compared 5 s ago, and is owed 3 hints.
+
 import { afterEach, describe, expect, test } from 'vitest';
 import { formatNodeMetrics, serveMetrics } from '../../../cli/commands/serve/metrics.js';
 import type { MetricsServer } from '../../../cli/monitoring/metrics-server.js';
@@ -25,8 +29,8 @@ describe('the metrics of a node', () => {
     expect(lines).toContain('quorate_last_compared_seconds{peer="n2",node="n1"} 5');
     const alone = formatNodeMetrics({ ...STATUS, peers: [], members: [] });
     expect(alone).not.toMatch(/quorate_(peer|hints_owed)/);
-    const well = formatNodeMetrics({ ...STATUS, hints: { ...STATUS.hints, owed: [] } });
-    expect(linesOf(well)).toContain('quorate_hints_owed{target="n2",node="n1"} 0');
+    const withoutHints = formatNodeMetrics({ ...STATUS, hints: { ...STATUS.hints, owed: [] } });
+    expect(linesOf(withoutHints)).toContain('quorate_hints_owed{target="n2",node="n1"} 0');
   });
 
   test('are the current values at every scrape', () => {
@@ -44,11 +48,12 @@ describe('the metrics server', () => {
 
   test('reports liveness always, and readiness only while the node can serve requests', async () => {
     let report: NodeStatusReport = STATUS;
-    server = await serveMetrics(0, () => Promise.resolve(report));
+    server = await serveMetrics(/* any port */ 0, () => Promise.resolve(report));
     const ask = async (path: string) => {
       const answer = await fetch(`http://127.0.0.1:${server?.port}/health/${path}`);
       return `${answer.status} ${await answer.text()}`;
     };
+    // A quarantined node still serves reads.
     expect(await ask('ready')).toBe('200 quarantined\n');
     report = { ...STATUS, state: 'refilling', reason: 'it needs n3' };
     expect(await ask('ready')).toBe('503 refilling: it needs n3\n');
@@ -63,7 +68,7 @@ describe('the metrics server', () => {
       if (scrapes++ > 0) throw new Error('the disk is gone');
       return Promise.resolve(STATUS);
     };
-    server = await serveMetrics(0, status);
+    server = await serveMetrics(/* any port */ 0, status);
     const { port } = server;
     // Scrape configurations may add parameters, which are ignored.
     const scrape = () => fetch(`http://127.0.0.1:${port}/metrics?x=1`);

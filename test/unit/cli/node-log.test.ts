@@ -12,6 +12,7 @@ function smallDisk() {
       disk.written += taken;
       return taken.length;
     },
+    // Called with the number of dropped lines, once the log can be written again.
     (lines, reason) => disk.lost.push(`${lines}: ${reason}`),
   );
   return { disk, output };

@@ -1,3 +1,7 @@
+// `queryMostComplete` asks all endpoints, and returns the response that lacks the least.
+// `findBestConnectedEndpoint` and `fetchClusterStatus` also ask several nodes. `node` is a fake n1
+// that responds normally.
+
 import { EventEmitter, once } from 'node:events';
 import { createServer, type AddressInfo, type Server } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -58,11 +62,13 @@ describe.concurrent('a node that accepts connections and never answers', () => {
     ).catch((error: unknown) => error);
     expect(failure).toMatchObject({ code: 'TIMED_OUT' });
     expect((failure as Error).message).toMatch(/^127\.0\.0\.1:\d+: no answer within [\d.]+ s$/);
-    const { nodes } = await fetchClusterStatus(settings([stoppedAt, node.endpoint], 100));
+    const { nodes } = await fetchClusterStatus(
+      settings([stoppedAt, node.endpoint], /* statusTimeoutMs */ 100),
+    );
     expect(nodes.map(({ report }) => report)).toContain(undefined);
   });
 
-  test('appears once per line of the error if no endpoint responds', async () => {
+  test('gets one line of the error for each time that it is listed, if no endpoint responds', async () => {
     const at = {
       ...settings([stoppedAt, stoppedAt], AFTER_CONNECTING_MS),
       timeoutMs: AFTER_CONNECTING_MS,

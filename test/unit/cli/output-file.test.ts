@@ -100,6 +100,7 @@ describe('an output file', () => {
 
 test('two writers with the same process id, as in containers, each write a whole file', async () => {
   const path = join(folder, 'export');
+  // Both writers are in this process, so they have the same id.
   const [first, second] = [await OutputFile.open(path), await OutputFile.open(path)];
   await first.write('the first export');
   await second.write('second');
@@ -116,6 +117,7 @@ describe.each([
   test.runIf(process.geteuid?.() === 0)('keeps its owner, group and mode', async () => {
     const path = join(folder, 'out');
     writeFileSync(path, 'old');
+    // Arbitrary ids. The mode that `stat` returns also has the bit of a regular file.
     chownSync(path, 61_001, 61_002);
     chmodSync(path, 0o660);
     await replace(path, 'new');
@@ -123,6 +125,7 @@ describe.each([
   });
 
   test('is created and replaced where its links point', async () => {
+    // `first` leads to `volume/real`, because `../real` is resolved inside `volume/links`.
     mkdirSync(join(folder, 'volume/links'), { recursive: true });
     symlinkSync('volume/links', join(folder, 'links'));
     symlinkSync('../real', join(folder, 'links/second'));

@@ -10,6 +10,7 @@ describe('a table', () => {
         { title: 'NOTE', cell: () => '' },
       ],
       [
+        // The combining diaeresis takes no column.
         { name: 'Zu\u0308rich', size: 5 },
         { name: 'a', size: 12_345 },
       ],
@@ -38,6 +39,7 @@ describe('a table', () => {
       { title: 'NAME', cell: () => text },
       { title: 'N', cell: () => '1' },
     ];
+    // The second column starts at position 6: after "NAME" and a gap of two spaces.
     expect(renderTable(columns, [0])).toBe(`NAME  N\n${text}${' '.repeat(6 - width)}1\n`);
   });
 

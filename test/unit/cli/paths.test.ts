@@ -17,6 +17,7 @@ beforeAll(async () => {
   port = String((await freePorts(1))[0]);
 });
 
+/** Runs a kvctl command in this process, with the words URL and PORT replaced. */
 function parse(line: string): Promise<unknown> {
   const words = `--endpoints 127.0.0.1:PORT --timeout 100ms ${line}`.split(' ');
   const args = words.map((word) => word.replace('URL', URL).replace('PORT', port));
@@ -108,6 +109,7 @@ test('a folder with literal quotes opens with a warning, but only if it is not e
   const cwd = tempFolder();
   mkdirSync(join(cwd, '"/volume"'), { recursive: true });
   const list = () => kvctlTranscript('restore "/volume" --list', { cwd });
+  // The transcript starts with the exit code, and 2 means wrong usage.
   expect(await list()).toMatch(/^2: .*literal quotes/);
   writeFileSync(join(cwd, '"/volume"/file'), '');
   expect(await list()).toMatch(/^0: .*warning: folder: the quotes are part of the path/s);

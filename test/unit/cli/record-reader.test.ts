@@ -1,3 +1,7 @@
+// Tests how `kvctl import` splits its input into records. `readInput` parses text as the import
+// does, in pieces of `chunkBytes`. `readRecordLines` gives "LINE: JSON" or "LINE: PROBLEM" for each
+// record.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ArraySplitter } from '../../../cli/input/array-splitter.js';
@@ -46,7 +50,7 @@ describe('lines', () => {
   });
 
   test('that are too long are rejected without being kept', () => {
-    const splitter = new LineSplitter(8);
+    const splitter = new LineSplitter(/* longest line */ 8);
     const lines = [...splitter.push(Buffer.from('123456789\n12345678\n')), ...splitter.end()];
     expect(lines.map(({ problem, text }) => problem ?? text)).toEqual([
       'is 9 bytes long, the limit is 8',
@@ -143,10 +147,11 @@ describe('JSON lines', () => {
   });
 
   test('after a value that never ends are still read, in bounded memory', () => {
-    const records = new RecordAssembler(new JsonLines(), 30);
+    const records = new RecordAssembler(new JsonLines(), /* longest record */ 30);
     const splitter = new LineSplitter();
     const lines = splitter.push(Buffer.from(`[\n${'1,\n'.repeat(20)}{"id":2}\n`));
     const found = [...records.push(lines), ...records.end()];
+    // The unfinished array of lines 1 to 21 is one rejected record.
     expect(found).toHaveLength(2);
     expect(found.at(-1)).toMatchObject({ line: 22, json: '{"id":2}' });
   });

@@ -1,5 +1,8 @@
 // Tests the tables, summaries and exit codes of `kvctl verify`, `repair`, `cluster status` and
 // `cluster members`, on constructed reports.
+//
+// `STATUS` is a sample report of a node. It owes 3 hints to the unreachable n2, and has 1 differing
+// partition.
 
 import { describe, expect, test } from 'vitest';
 import { buildMemberColumns, buildMemberRows } from '../../../cli/commands/cluster/members.js';
@@ -172,6 +175,7 @@ describe('verify', () => {
   });
 });
 
+/** One comparison, which copied `pulled` records in 2 KiB. A `reason` makes it incomplete. */
 function repaired(node: string, peer: string, pulled: number, reason = ''): RepairRow {
   const complete = reason === '';
   const counts = { partitions: 1, differing: pulled, pulled, pushed: 0, left: 0, bytes: 2_048 };
@@ -209,6 +213,7 @@ describe('repair', () => {
   });
 });
 
+/** A node's status. Without a `report`, the node is down. */
 function member(id: string, report: Partial<NodeStatusReport> | undefined): NodeReport {
   return {
     id,
@@ -235,6 +240,7 @@ describe('the status of repair', () => {
   test('describes the last comparison in a few words', () => {
     expect(formatRepairRound({ ...ROUND, result: 'never' })).toBe('n2 never');
     expect(formatRepairRound(ROUND)).toBe('n2 equal 3 s ago');
+    // `mended` is the protocol's word for repaired.
     expect(formatRepairRound({ ...ROUND, result: 'mended', keys: 1, bytes: 2_048 })).toBe(
       'n2 repaired 1 key (2.0 KiB) 3 s ago',
     );
@@ -275,10 +281,10 @@ describe('the status of repair', () => {
       'n1 has 3 pending hints for n2, and will deliver them once n2 is reachable again',
     ]);
     expect(listRepairNotes(member('n1', undefined))).toEqual([]);
-    const well = { ...STATUS.repair, corruptKeys: 0 };
+    const undamaged = { ...STATUS.repair, corruptKeys: 0 };
     const peers = STATUS.peers.map((peer) => ({ ...peer, state: 'connected' as const }));
     const members = [gossipEntry('n2', 'alive')];
-    expect(listRepairNotes(member('n1', { repair: well, peers, members }))).toEqual([
+    expect(listRepairNotes(member('n1', { repair: undamaged, peers, members }))).toEqual([
       'n1 has 3 pending hints for n2, and is delivering them now',
     ]);
   });

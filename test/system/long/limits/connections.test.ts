@@ -1,5 +1,9 @@
 // Checks the documented limits on connections and roles. `expectRefusal` expects an error that
 // names the given limit.
+//
+// `times(n, f)` calls `f` n times, and `countResults` counts the calls by result. `codeOf` gives
+// `ok` or a call's error code. `describeAs` makes one call on a new connection with the given
+// identity.
 
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
@@ -75,7 +79,11 @@ const open2048Connections = async (pem: string) => {
   const clients = times(2_048, () => openUnaryClient(node.endpoint, options));
   onTestFinished(() => clients.forEach((client) => client.close()));
   // Unary clients do not retry, so they stay below the limit of handshakes from one address.
-  await forEachConcurrently(clients, 32, async (client) => void (await client.describe()));
+  await forEachConcurrently(
+    clients,
+    /* at a time */ 32,
+    async (client) => void (await client.describe()),
+  );
   return clients;
 };
 
@@ -87,8 +95,9 @@ test('a node serves 4,096 connections, 2,048 for one name, and refuses the next 
   await expectRefusal(() => describeAs(third), 4_096, 'OVERLOADED');
   expect(await describeAs(nodeIdentity)).toMatchObject({ nodeId: 'n1' });
 
-  // One process plays all clients, and must keep answering the node's keepalive pings.
-  await forEachConcurrently([...clients.entries()], 256, async ([n, client]) => {
+  // Only some clients write at a time, because this one process must also keep answering the node's
+  // keepalive pings for all of them.
+  await forEachConcurrently([...clients.entries()], /* at a time */ 256, async ([n, client]) => {
     await client.put(Buffer.from(`key/${n}`), Buffer.from('v'));
   });
   await expectRefusal(() => describeAs(third), 4_096, 'OVERLOADED');
@@ -98,6 +107,10 @@ test('a node serves 4,096 connections, 2,048 for one name, and refuses the next 
 
 const prefixOf = (role: number, n: number, bytes: number) => `${role}/${n}/`.padEnd(bytes, '.');
 
+/**
+ * Writes the access record. Each default is at its limit, except `bytes`, the length of a prefix:
+ * 256 are allowed, but the record would then exceed the 1 MiB of a value.
+ */
 function storeAccess({ roles = 256, prefixes = 16, bytes = 128, revoked = 4_096 }) {
   const record = accessBytes({
     roles: Object.fromEntries(

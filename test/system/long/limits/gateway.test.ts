@@ -11,6 +11,8 @@ test('the gateway keeps 4,096 connections, and closes idle ones and those whose 
   // JSON escapes make this value's event larger than the kernel's socket buffers.
   const body = Buffer.alloc(1024 * 1024);
   await gateway.call('PUT /v1/keys/large', { body, headers: { connection: 'close' } });
+  // Two watches: one is read but gets no events, and the other gets the large value but is never
+  // read.
   using healthy = await gateway.watch('prefix=quiet');
   const notReading = await gateway.send(requestHead('GET /v1/watch?all=true'));
   const ping = () => gateway.send(requestHead('GET /health/live'));
@@ -20,6 +22,7 @@ test('the gateway keeps 4,096 connections, and closes idle ones and those whose 
   // One more connection displaces the oldest idle one.
   expect((await gateway.call('GET /health/live')).status).toBe(200);
   expect((await gateway.logged('gateway.refused'))['msg']).toContain('4096 connections');
+  // Each of these promises resolves only when the gateway has closed its idle connection.
   for (const response of await Promise.all(idle)) expect(response).toContain('200 OK');
 
   // Reading or writing would count as progress, so look at the gateway's side of the connection.

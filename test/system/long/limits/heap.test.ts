@@ -28,6 +28,7 @@ test('under every kind of overload at once, live objects fill less than half of 
     node.nodeOptions = ['--trace-gc'];
     const input = node.launch('exec "$@" >&2').stderr as NodeJS.ReadableStream;
     createInterface({ input }).on('line', (line) => {
+      // V8 traces a full collection as "Mark-Compact BEFORE -> AFTER", in MiB.
       const afterFullCollection = /Mark-Compact.*?-> ([\d.]+)/.exec(line);
       if (afterFullCollection) liveMib.push(Number(afterFullCollection[1]));
     });
@@ -57,6 +58,7 @@ test('under every kind of overload at once, live objects fill less than half of 
     ),
     sendUnaryPuts(cluster.node('n1').endpoint, 300),
   ]);
+  // Waits for all calls. They may fail, but only with a KvError.
   await countResults(calls);
   watching.abort();
   await watches;

@@ -1,10 +1,13 @@
+// Checks the documented limits on locks, on three real nodes. `times(n, f)` calls `f` n times, and
+// `countResults` counts the calls by result: `ok`, or an error code.
+
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
 import { eventually } from '../../../support/eventually.js';
 import { ProcessCluster } from '../../../support/process-cluster.js';
 import { countResults, TIMEOUTS, times, waitUntilIdle } from './fixture.js';
 
-/** The default of 10 s, scaled with the timeouts. */
+/** By default 10 s, like a lock's own default. It grows if a busy machine sets longer timeouts. */
 const ttlMs = 2 * TIMEOUTS.timeoutMs;
 
 let cluster: ProcessCluster;
@@ -28,18 +31,22 @@ afterEach(async () => {
 test('1,000 locks stay held beyond their time to live, and then pass to 1,000 waiters', async () => {
   const locks = await Promise.all(times(1_000, (n) => holder.lock(`${n}`, { ttlMs })));
   const expiryMs = performance.now() + ttlMs;
-  let passed = 0;
+  let acquiredByRival = 0;
   const waiters = countResults(
     locks.map(async ({ token }, n) => {
       await using lock = await rival.lock(`${n}`, { ttlMs });
-      passed++;
+      acquiredByRival++;
       expect(lock.token > token).toBe(true);
     }),
   );
-  await eventually('only renewed locks are left', () => performance.now() > expiryMs, 2 * ttlMs);
-  expect({ held: locks.filter(({ held }) => held).length, passed }).toEqual({
+  await eventually(
+    'the first time to live has passed',
+    () => performance.now() > expiryMs,
+    2 * ttlMs,
+  );
+  expect({ held: locks.filter(({ held }) => held).length, acquiredByRival }).toEqual({
     held: 1_000,
-    passed: 0,
+    acquiredByRival: 0,
   });
   expect(await countResults(locks.map((lock) => lock.release()))).toEqual({ ok: 1_000 });
   expect(await waiters).toEqual({ ok: 1_000 });

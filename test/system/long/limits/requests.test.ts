@@ -1,4 +1,8 @@
 // Checks the documented limits on concurrent requests, on three real nodes.
+//
+// `times(n, f)` calls `f` n times, and `countResults` counts the calls by result: `ok`, or an error
+// code. `expectRefusal` expects an error that names the given limit. Where further requests must
+// wait, the test exceeds the limit and checks that all of them still succeed.
 
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
@@ -47,7 +51,7 @@ test('a connection sends 16 MiB at once, and further values wait', async () => {
 test('a node that is sent more than 64 MiB at once makes the calls wait instead of failing them', async () => {
   const value = Buffer.alloc(MIB);
   const puts = times(80, (n) =>
-    askAs('', n1.endpoint, (node) => node.put(Buffer.from(`key/${n}`), value)),
+    askAs(/* identity */ '', n1.endpoint, (node) => node.put(Buffer.from(`key/${n}`), value)),
   );
   expect(await countResults(puts)).toEqual({ ok: 80 });
 });
@@ -83,6 +87,7 @@ test('a thousand concurrent changes of one key all count', async () => {
   expect(results).toEqual(times(1_000, (n) => n + 1));
 });
 
+/** The nth compare-and-set of one key, which replaces n - 1 with n. */
 const swap = (n: number) =>
   kv.cas('key', { expect: n === 0 ? 'absent' : { value: `${n - 1}` } }, `${n}`);
 

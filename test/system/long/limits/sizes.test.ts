@@ -31,6 +31,7 @@ test.each(['QUORUM', 'ALL', 'LINEARIZABLE'] as const)(
   'a put at %s takes the longest key, value, time to live and timeout together',
   async (consistency) => {
     const [key, value] = [longestKey(consistency), 'v'.repeat(MIB)];
+    // Ten years, and one minute.
     const [ttlMs, timeoutMs] = [3_650 * 86_400_000, 60_000];
     await kv.put(key, value, { consistency, ttlMs, timeoutMs });
     await expectRefusal(() => kv.put(`${key}.`, '', { consistency }), 4_096);
@@ -46,13 +47,13 @@ test.each(['QUORUM', 'ALL', 'LINEARIZABLE'] as const)(
 
 test('with --max-value-bytes, every kind of write replaces a value of 2 MiB', async () => {
   await using large = await ProcessCluster.start(3, ['--max-value-bytes', String(2 * MIB)]);
-  await using own = await connect({ endpoints: large.endpoints, ...TIMEOUTS });
+  await using largeKv = await connect({ endpoints: large.endpoints, ...TIMEOUTS });
   const [key, first, second] = [longestKey(''), 'a'.repeat(2 * MIB), 'b'.repeat(2 * MIB)];
-  await own.put(key, first);
-  expect((await own.cas(key, { expect: { value: first } }, second)).swapped).toBe(true);
-  await own.atomic(key, () => first);
-  expect((await own.transaction().put(key, 'c'.repeat(MIB)).commit()).committed).toBe(true);
-  await expectRefusal(() => own.put(key, `${first}.`), 2 * MIB);
+  await largeKv.put(key, first);
+  expect((await largeKv.cas(key, { expect: { value: first } }, second)).swapped).toBe(true);
+  await largeKv.atomic(key, () => first);
+  expect((await largeKv.transaction().put(key, 'c'.repeat(MIB)).commit()).committed).toBe(true);
+  await expectRefusal(() => largeKv.put(key, `${first}.`), 2 * MIB);
   await waitUntilIdle(large.endpoints);
 });
 
@@ -83,7 +84,7 @@ test('a transaction replaces 4 MiB of old values', async () => {
 });
 
 test('a unary batch takes 10,000 operations, and a scan page 10,000 keys', () =>
-  askAs('', cluster.node('n1').endpoint, async (node) => {
+  askAs(/* identity */ '', cluster.node('n1').endpoint, async (node) => {
     const value = Buffer.from('v');
     const batchOf = (kind: 'put' | 'get', count: number) =>
       node.batch(
@@ -107,12 +108,13 @@ test('a unary batch takes 10,000 operations, and a scan page 10,000 keys', () =>
   }));
 
 test('a unary batch carries 4 MiB, and returns up to 2 MiB of values', () =>
-  askAs('', cluster.node('n1').endpoint, async (node) => {
+  askAs(/* identity */ '', cluster.node('n1').endpoint, async (node) => {
     const keys = times(4, (n) => Buffer.from(`bytes/${n}`));
     const putEach = (bytes: number) =>
       node.batch(keys.map((key) => ({ kind: 'put', key, value: Buffer.alloc(bytes) })));
     expect((await putEach(MIB)).filter(({ code }) => code === undefined).length).toBe(4);
     const results = await node.batch(keys.map((key) => ({ kind: 'get', key })));
+    // Two values of 1 MiB fill the response. The other two gets fail, and name the limit.
     expect(results.filter(({ found }) => found).length).toBe(2);
     expect(results.filter(({ message }) => message.includes(`${2 * MIB} bytes`)).length).toBe(2);
     await expect(putEach(2 * MIB)).rejects.toThrow('larger than max');

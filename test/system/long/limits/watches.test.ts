@@ -20,8 +20,10 @@ class UserWatches {
   readonly #resolvedMs: number[];
   readonly #stop = new AbortController();
   readonly #errors: unknown[] = [];
+  /** How often a watch had to start over, because it could not resume from its position. */
   resets = 0;
 
+  /** `from` has each user's starting point: a token, or `everything`. */
   constructor(kv: Kv<string>, from: readonly string[]) {
     this.#values = from.map(() => undefined);
     this.#resolvedMs = from.map(() => 0);
@@ -36,6 +38,7 @@ class UserWatches {
     );
   }
 
+  /** Waits until every watch has delivered all writes up to now. */
   async catchUp(): Promise<void> {
     const nowMs = Date.now();
     const isDone = () => this.#errors.length > 0 || this.#resolvedMs.every((atMs) => atMs > nowMs);
@@ -93,6 +96,7 @@ test('a connection can have 8,192 watches, which survive a kill and a restart wi
   await using kv = await connect({ endpoints });
   await using other = await connect({ endpoints });
   const users = UserWatches.open(kv, MAX_WATCHES);
+  // A cached copy needs one more watch.
   await expect(kv.cached()).rejects.toMatchObject({
     code: 'OVERLOADED',
     message: expect.stringContaining('8192 watches, which is the limit'),
@@ -105,6 +109,7 @@ test('a connection can have 8,192 watches, which survive a kill and a restart wi
     counts = await Promise.all(nodes.map(watchesOn));
     return counts.reduce((sum, count) => sum + count) === MAX_WATCHES;
   });
+  // Kill the node that serves the most watches.
   await nodes[counts.indexOf(Math.max(...counts))]?.stop('SIGKILL');
   await expectServiceDuring(other, users.catchUp());
   await users.expectDelivery(other, 'after a kill');
@@ -119,6 +124,7 @@ test('a connection can have 8,192 watches, which survive a kill and a restart wi
   users.close();
   for (const node of nodes)
     await eventually(`${node.id} is idle`, async () => (await watchesOn(node)) === 0);
+  // The connection has room for a watch again.
   await using again = await kv.cached({ prefix: 'other/' });
   expect(again.size).toBe(1);
 });
