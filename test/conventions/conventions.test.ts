@@ -46,6 +46,8 @@ describe('the layering rules', () => {
   });
 
   test.each([
+    // Each row breaks a rule with its import, or lies where no file may be (`export {};`), or
+    // cannot be checked because its import is computed or its syntax is invalid.
     ['src/wire/channel/a.ts', "import { x } from '../server/grpc-status.js';"],
     ['src/wire/channel/a.ts', "import { x } from 'node:http2';"],
     ['src/core/a.ts', "import { x } from '../io/clock.js';"],
@@ -189,6 +191,7 @@ test('no two exported classes or types share a name', () => {
 describe('advice to operators that would delete, expire or overwrite data', () => {
   test('always has a test that carries out the advice', () => {
     expect([...src, ...cli, ...cluster].flatMap(untestedAdvice)).toEqual([]);
+    // `ADVICE` lists each such message with the file and name of its test, which must exist.
     const missing = ADVICE.flatMap(({ tests }) => Object.values(tests)).filter(
       ([file, name]) =>
         !all.find(({ path }) => path === `test/${file}.test.ts`)?.text.includes(name),
@@ -199,6 +202,7 @@ describe('advice to operators that would delete, expire or overwrite data', () =
   test('is detected in messages, but not in comments', () => {
     const text =
       "// Empty its folder.\nconst a = `Stop ${id}, and empty its folder.`, b = 'Add --force.';";
+    // One violation for each of the two strings.
     expect(violationsOf(untestedAdvice, 'src/a.ts', text)).toHaveLength(2);
   });
 });

@@ -16,7 +16,10 @@ test('every guarantee cites laws and tests that exist', () => {
   expect(guaranteeViolations(page, { laws: Object.keys(LAWS), files, read })).toEqual([]);
 });
 
-/** Checks a page whose only row cites `cell`, against one made-up law and two made-up files. */
+/**
+ * Checks a page whose only row cites `cell`. Only the law `a-law` and the two `files` exist, and
+ * each file contains `text`. A test file is cited without its suffix, and needs a quoted name.
+ */
 function violationsOf(cell: string): string[] {
   const text = `// A comment.
     test('it reads', () => expect(x).toBe('a value'));

@@ -9,6 +9,7 @@ test('the linter finds an import cycle, also through a re-export and a type', ()
   const cwd = tempFolder();
   copyFileSync(join(ROOT, '.oxlintrc.json'), join(cwd, '.oxlintrc.json'));
   mkdirSync(join(cwd, 'src'));
+  // a, b and c form a cycle. d only imports from it, and must not be reported.
   for (const [name, text] of Object.entries({
     'a.ts': "import { c } from './b.js'; export type A = typeof c;",
     'b.ts': "export * from './c.js';",

@@ -13,6 +13,7 @@ function declaredEvents(): string[] {
   const named = [...text.matchAll(/^ {2}(\w+):([^;]+);/gm)].flatMap(([, subject, names = '']) =>
     [...names.matchAll(/'([\w-]+)'/g)].map(([, name]) => `${subject}.${name}`),
   );
+  // `audit` is the only event whose name has no dot.
   return [...named, 'audit'];
 }
 

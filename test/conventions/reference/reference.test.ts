@@ -27,6 +27,8 @@ test('the page of metrics has a row for each declared metric, even one that is u
 });
 
 describe('the doc comments of the SDK', () => {
+  // The declarations on the SDK's reference page. An exported name can have several, and the first
+  // is used.
   const exported = [...readChapters().values()].flat().map(([first]) => first);
   const members = exported.flatMap((owner) =>
     membersOf(owner).map((member) => ({ owner: owner.name, member })),

@@ -1,3 +1,7 @@
+// An `AccessWatch` reads the access record every second, applies its roles and revocations, and
+// saves it for the next start. `watch.roles` is undefined while the node does not know the roles.
+// `admin` is built in, so `roles.has('admin')` shows only that they are known.
+
 import { expect, test } from 'vitest';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { Revocations } from '../../../src/core/access/revocations.js';
@@ -8,17 +12,23 @@ import { AccessWatch } from '../../../src/maintenance/access-watch.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { text, version } from '../../support/fake-node.js';
 
+const NO_RECORD = SUCCESS_RESPONSE;
 const NO_QUORUM: NodeResponse = { ...SUCCESS_RESPONSE, code: 'NO_QUORUM' };
 
+/**
+ * A read that finds a record whose version has the time `wallMs`. An empty value is a tombstone.
+ */
 function found(wallMs: number, value: string): NodeResponse {
   const fields = { version: version(wallMs), tombstone: value === '', value: text(value) };
   return { ...SUCCESS_RESPONSE, record: encodeRecord(ACCESS_KEY, fields) };
 }
 
+/** A read that finds a record which revokes only `name`. */
 function revoking(wallMs: number, name: string): NodeResponse {
   return found(wallMs, `{"format":1,"revoked":{"${name}":"2020-01-01T00:00:00Z"}}`);
 }
 
+/** A node with an `AccessWatch`, a fake disk and virtual time. */
 class Machine {
   readonly time = createVirtualTime();
   readonly replica = { incarnation: Uint8Array.of(1) };
@@ -34,6 +44,7 @@ class Machine {
     );
   }
 
+  /** Lets the watch read the record once more, with this response. */
   reads(answer: NodeResponse): Promise<void> {
     this.#answer = answer;
     return this.time.advance(1_000);
@@ -67,13 +78,7 @@ class Machine {
 test('a record that is absent, older, deleted or invalid never replaces the rules', async () => {
   const node = new Machine();
   await node.reads(revoking(5, 'a'));
-  for (const answer of [
-    NO_QUORUM,
-    SUCCESS_RESPONSE,
-    revoking(4, 'b'),
-    found(6, ''),
-    found(7, '{'),
-  ]) {
+  for (const answer of [NO_QUORUM, NO_RECORD, revoking(4, 'b'), found(6, ''), found(7, '{')]) {
     await node.reads(answer);
     await node.restart();
     expect([node.revoked, node.watch.roles?.has('admin')]).toEqual([['a'], true]);
@@ -83,7 +88,7 @@ test('a record that is absent, older, deleted or invalid never replaces the rule
 });
 
 test.each([
-  ['no record', SUCCESS_RESPONSE],
+  ['no record', NO_RECORD],
   ['an invalid record, which an admin must be able to replace', found(1, '{')],
 ])('a new node has roles once a quorum has shown it %s', async (_, answer) => {
   const node = new Machine();
@@ -97,6 +102,7 @@ test.each([
 test('a node that has lost data has no roles until it has read the record again', async () => {
   const node = new Machine();
   await node.reads(revoking(5, 'a'));
+  // A node gets a new incarnation when it loses data.
   node.replica.incarnation = Uint8Array.of(2);
   expect(node.watch.roles).toBeUndefined();
   await node.reads(NO_QUORUM);
@@ -111,6 +117,7 @@ test.each(['fails', 'hangs'] as const)('a disk that %s holds up no revocation', 
   node.disk = disk;
   await node.reads(revoking(5, 'a'));
   await node.reads(revoking(6, 'b'));
+  // The second record is in force, although no record has been saved.
   expect([node.revoked, node.watch.savedVersion]).toEqual([['b'], '']);
 });
 

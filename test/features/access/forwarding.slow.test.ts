@@ -1,3 +1,8 @@
+// A node can forward a call to another member, together with the identity of its caller. The
+// cluster uses TLS, and only n1 also accepts clients without it. `askAs(identity, endpoint, ask)`
+// calls a node, and the endpoint `ADDRESS/n2` means n2 through the node at ADDRESS. `codeOf`
+// returns `ok` or the error code.
+
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import { systemTimers } from '../../../src/io/ports/timers.js';
@@ -30,7 +35,7 @@ afterAll(() => cluster[Symbol.asyncDispose]());
 const auditOf = (id: string) =>
   cluster.log.map((line) => JSON.parse(line) as { node: string }).filter(({ node }) => node === id);
 
-/** Sends n1 a Forward as it is given. An empty `pem` means no TLS. */
+/** Asks n1 to forward a call that only admins may make. An empty `pem` means no TLS. */
 async function forward(pem: string, fields: v1.IForwardRequest): Promise<string> {
   const tls = pem ? { identity: new IdentitySource(pem) } : undefined;
   const ports = { clock: systemClock, timers: systemTimers, random: systemRandom };
@@ -58,6 +63,7 @@ test('a forwarded call has the rights of its caller, not those of the forwarding
 });
 
 test('through a tunnel, the audit log of each node names the operator', async () => {
+  // Through the tunnel, kvctl reaches only one node, which must forward the repair.
   using tunnel = await openTunnel(cluster.endpoints);
   const file = cluster.write('ada', await cluster.ca.identity('admin', 'ada'));
   expect(await tunnel.kvctl(`--identity ${file} repair --node n3`)).toMatchObject({ code: 0 });
@@ -81,11 +87,13 @@ test('only a node may name another caller', async () => {
     for (const node of ['n1', 'n2'])
       expect(await forward(pem, { node, caller: ADMIN })).toBe('FORBIDDEN');
   }
+  // With a node's identity, the named caller counts, and its role is checked.
   const node = cluster.fileOf('n2');
   expect(await forward(node, { node: 'n1', caller: ADMIN })).toBe('ok');
   expect(await forward(node, { node: 'n1', caller: { ...ADMIN, role: 'reader' } })).toBe(
     'FORBIDDEN',
   );
+  // A call that names a caller has been forwarded already, and is not forwarded again.
   expect(await forward(node, { node: 'n3', caller: ADMIN })).toBe('UNAVAILABLE');
 });
 

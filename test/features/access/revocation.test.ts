@@ -10,7 +10,9 @@ import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { codeOf, collect, setAccess } from '../../support/set-access.js';
 import { askAs } from '../../support/unary-calls.js';
 
-// The tests tell one story, on one cluster.
+// The tests run in order on one cluster, and each builds on the previous one. Revoking a name
+// rejects its certificates that became valid before the given time: `stolen` is older than an hour,
+// and `renewed` is valid from now on. `codeOf` returns `ok` or the error code.
 const roles = { orders: { write: ['orders/'] } };
 const anHourAgo = new Date(Date.now() - 3_600_000);
 let cluster: InProcessCluster;
@@ -59,7 +61,11 @@ test('a revoked name loses its open channels and watches, and a new certificate 
 });
 
 test('a revoked node is cut off in both directions, and comes back with a new certificate', async () => {
-  await setAccess(cluster, { roles, revoked: { shop: anHourAgo, n3: anHourAgo } }, ['n1', 'n2']);
+  await setAccess(
+    cluster,
+    { roles, revoked: { shop: anHourAgo, n3: anHourAgo } },
+    /* wait for */ ['n1', 'n2'],
+  );
   for (const id of ['n1', 'n2']) {
     await eventually(
       `${id} and n3 are apart`,
@@ -77,6 +83,7 @@ test('a revoked node is cut off in both directions, and comes back with a new ce
 test('without a quorum the last rules hold, also after a restart', async () => {
   await Promise.all(['n2', 'n3'].map((id) => cluster.node(id).stop()));
   expect(await readOnN1(renewed)).toBe('ok');
+  // `cluster.node()` is n1, and starting a running node restarts it.
   await cluster.node().start();
   expect([await readOnN1(stolen), await readOnN1(renewed, 'stock/1')]).toEqual([
     'UNAUTHENTICATED',

@@ -14,6 +14,7 @@ test('revoke warns of an unknown name, but not of a removed member, even after t
   await eventually('members can change', async () => (await run('cluster abort')).code === 0);
   expect((await run('cluster remove n3')).code).toBe(0);
   await cluster.node('n3').stop();
+  // Deletes the identity file of n3.
   rmSync(cluster.fileOf('n3'));
   for (const id of ['n1', 'n2']) {
     await cluster.node(id).stop();
@@ -25,5 +26,6 @@ test('revoke warns of an unknown name, but not of a removed member, even after t
     code: 0,
     stderr: expect.not.stringContaining('warning'),
   });
+  // A typo for n3.
   expect((await run('revoke n33')).stderr).toContain('check the name');
 });

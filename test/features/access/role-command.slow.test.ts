@@ -1,3 +1,6 @@
+// Runs `kvctl role` as an admin against one node. Before each test, the only custom role is `app`,
+// with the rules `APP`. `kvctlTranscript` returns `EXIT_CODE: OUTPUT`.
+
 import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest';
 import { text } from '../../support/fake-node.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -39,11 +42,13 @@ test('role set replaces all rules, and its output and the audit log name what it
 });
 
 test.each([
+  // The second column says whether the command removes the existing rules.
   ['set app --read extra/', true],
   ['delete app', true],
   ['load -', true],
   ['grant app --read extra/', false],
 ])('role %s --dry-run shows the same changes, and makes none', async (line, removes) => {
+  // The input of `load -`: a file without roles.
   const file = '{"format":1}';
   const preview = await jsonOf(`role ${line} --dry-run`, file);
   expect(preview).toMatchObject({
@@ -81,15 +86,16 @@ test('the advice for an unknown role defines it', async () => {
   expect(await codeOf(put())).toBe('ok');
 });
 
-const MANY = Array.from({ length: 14 }, (_, at) => `--read ${at}`).join(' ');
+/** With the three prefixes of `APP`, these are one more than a role may have. */
+const FOURTEEN_PREFIXES = Array.from({ length: 14 }, (_, at) => `--read ${at}`).join(' ');
 
 test.each([
   ['grant app', /^2: .*specify --read, --write or --per-second/],
   ['grant typo --per-second 5', /^3: .*no custom role "typo"/],
   ['grant writer --read a --dry-run', /^2: .*is built in/],
   ['set a/b --read a --dry-run', /^2: .*a name must be/],
-  [`grant app ${MANY} --dry-run`, /^2: .*17 prefixes, the limit is 16/],
-  [`grant app ${MANY}`, /^2: .*17 prefixes, the limit is 16/],
+  [`grant app ${FOURTEEN_PREFIXES} --dry-run`, /^2: .*17 prefixes, the limit is 16/],
+  [`grant app ${FOURTEEN_PREFIXES}`, /^2: .*17 prefixes, the limit is 16/],
 ])('role %s is refused', async (line, message) => {
   expect(await kvctlTranscript(`role ${line}`, asAdmin())).toMatch(message);
 });

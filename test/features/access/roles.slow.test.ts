@@ -1,4 +1,8 @@
 // What each role may do on a real node with TLS. `orders` and `slow` are custom roles.
+//
+// A caller can use the SDK (`sdkAs`), single gRPC calls (`unaryAs`) or a bare gRPC client
+// (`rawAs`). `codeOf` returns `ok` or the error code. The outcome `none` means that a failed
+// request had no effect.
 
 import { join } from 'node:path';
 import { Client, credentials, status, type StatusObject } from '@grpc/grpc-js';
@@ -32,7 +36,7 @@ const ROLES = {
  */
 const CALLERS = ['orders', 'reader', 'writer', 'admin', 'plain', 'node'];
 /** This caller, and all callers with more rights. */
-const from = (least: string): string[] => CALLERS.slice(CALLERS.indexOf(least));
+const atLeast = (least: string): string[] => CALLERS.slice(CALLERS.indexOf(least));
 
 let cluster: InProcessCluster;
 const identities = new Map([['plain', '']]);
@@ -75,41 +79,42 @@ const unaryAs = <T>(role: string, ask: (client: UnaryClient) => Promise<T>) =>
 
 describe('each method of the proto', () => {
   const proto = loadSync(join(ROOT, 'proto/quorate.proto'));
+  // Messages and enums have a `format`, and services do not.
   const methods = Object.values(proto)
     .filter((definition) => !('format' in definition))
     .flatMap((service) => Object.values(service as ServiceDefinition));
   /** Who may call it, with a key or range outside the prefixes of `orders`. */
   const ALLOWED: Readonly<Record<string, readonly string[]>> = {
-    'Kv/Get': from('reader'),
-    'Kv/Scan': from('reader'),
-    'Kv/Changes': from('reader'),
-    'Kv/Hold': from('reader'),
-    'Kv/Put': from('writer'),
-    'Kv/Delete': from('writer'),
-    'Kv/Commit': from('writer'),
-    'Kv/Outcome': from('writer'),
+    'Kv/Get': atLeast('reader'),
+    'Kv/Scan': atLeast('reader'),
+    'Kv/Changes': atLeast('reader'),
+    'Kv/Hold': atLeast('reader'),
+    'Kv/Put': atLeast('writer'),
+    'Kv/Delete': atLeast('writer'),
+    'Kv/Commit': atLeast('writer'),
+    'Kv/Outcome': atLeast('writer'),
     // These two are checked item by item, as the tests below show.
     'Kv/Batch': CALLERS,
     'Kv/Channel': CALLERS,
-    'Peer/Channel': from('plain'),
+    'Peer/Channel': atLeast('plain'),
     'Cluster/Describe': CALLERS,
     'Cluster/Status': CALLERS,
-    'Cluster/Explain': from('reader'),
-    'Cluster/Verify': from('admin'),
-    'Cluster/CheckDisk': from('admin'),
-    'Cluster/Repair': from('admin'),
-    'Cluster/Finalize': from('admin'),
-    'Cluster/ChangeMembers': from('admin'),
-    'Cluster/FollowChange': from('admin'),
-    'Cluster/AnnounceStop': from('admin'),
-    'Cluster/Trace': from('admin'),
-    'Cluster/SamplePartition': from('admin'),
-    'Cluster/Slow': from('admin'),
-    'Cluster/Events': from('admin'),
+    'Cluster/Explain': atLeast('reader'),
+    'Cluster/Verify': atLeast('admin'),
+    'Cluster/CheckDisk': atLeast('admin'),
+    'Cluster/Repair': atLeast('admin'),
+    'Cluster/Finalize': atLeast('admin'),
+    'Cluster/ChangeMembers': atLeast('admin'),
+    'Cluster/FollowChange': atLeast('admin'),
+    'Cluster/AnnounceStop': atLeast('admin'),
+    'Cluster/Trace': atLeast('admin'),
+    'Cluster/SamplePartition': atLeast('admin'),
+    'Cluster/Slow': atLeast('admin'),
+    'Cluster/Events': atLeast('admin'),
     // The forwarded call is checked, as forwarding.slow.test.ts shows.
     'Cluster/Forward': CALLERS,
-    'Admin/GetFaults': from('admin'),
-    'Admin/SetFaults': from('admin'),
+    'Admin/GetFaults': atLeast('admin'),
+    'Admin/SetFaults': atLeast('admin'),
   };
 
   test.each(methods.map((method) => [method.path.replace('/quorate.v1.', ''), method] as const))(
@@ -120,7 +125,8 @@ describe('each method of the proto', () => {
         const call = rawAs(role).makeBidiStreamRequest(path, requestSerialize, responseDeserialize);
         call.on('error', () => {}).resume();
         const requestId = { wallMs: Date.now(), writer: text(role.padEnd(8)) };
-        // So many callers would exceed the limit of snapshots, so they only release one.
+        // Send a request that is valid and harmless. `Hold` only releases a snapshot, because one
+        // for each caller would exceed the limit.
         if (name === 'Kv/Hold') call.write({ momentMs: 1, letGo: true });
         else if (name === 'Cluster/ChangeMembers') call.write({ kind: 'abort' });
         else if (name === 'Cluster/AnnounceStop') call.write({ intent: 'none' });
@@ -145,6 +151,8 @@ describe('each method of the proto', () => {
 
   test('on a channel, no kind of call but the ping succeeds without a right', async () => {
     const kinds = Object.entries(v1.CallKind).filter(([, kind]) => typeof kind === 'number');
+    // Opens a channel, sends its Hello, and then one call of each kind, outside the role's
+    // prefixes.
     const channel = openRaw(rawAs('orders'));
     greet(channel);
     const range = v1.RangeRequest.encode({ limit: 1 }).finish();
@@ -178,6 +186,7 @@ test('a transaction needs the right to write what it changes, and to read what i
 });
 
 test('a node cannot greet under another name than that of its certificate', async () => {
+  // The name in this certificate is `a-node`.
   const channel = openRaw(rawAs('node'), PEER_SERVICE.channel);
   greet(channel, { ...HELLO, nodeId: 'n3' });
   expect(await endOf(channel)).toMatchObject({ code: 'UNAUTHENTICATED' });
@@ -242,11 +251,13 @@ test('a lock and an election need the right to their own key', async () => {
 
 test('a place in the queue of a lock needs the right to write it', async () => {
   await using kv = await sdkAs('orders');
+  // Joins the queue of waiters for a key. For a free lock, the turn comes without a handover.
   const turnAt = (key: string) =>
     new QueuePlace(connectionOf(kv), text(key)).waitForTurn(30_000, new AbortController().signal);
   await expect
     .poll(() => turnAt('lock/own/free'), { timeout: 30_000 })
     .toMatchObject({ isHandedOver: false });
+  // The role may only read this key. `no queue` means that no node accepts the waiter.
   expect(await turnAt('election/seen')).toBe('no queue');
 });
 
@@ -270,6 +281,7 @@ test('each item of a batch is checked by itself, and a refused one is not stored
 });
 
 test('a scan cannot leave its prefix, neither by its bounds nor by its token', async () => {
+  // `0` follows `/`, so this is the whole prefix. The token below resumes at `a`, outside it.
   const range = { gte: text('orders/'), lt: text('orders0'), reverse: false };
   const { clusterId } = await cluster.node().status();
   const token = encodeScanToken({ ...range, clusterId }, text('a'));
@@ -292,6 +304,7 @@ test.each(CALLERS)(
       expect(await Promise.all(calls.map(codeOf))).toEqual([
         read,
         read,
+        // An admin has the right, but the record cannot be deleted.
         isAdmin ? 'INVALID_ARGUMENT' : 'FORBIDDEN',
       ]);
       expect(await codeOf(unary.put(reservedKey('tx/1'), text('1')))).toBe('FORBIDDEN');
@@ -299,13 +312,15 @@ test.each(CALLERS)(
   },
 );
 
+// A probe is a reserved key that exists for test writes.
 test.each(CALLERS)('%s may write a probe only if it may write all keys', async (role) => {
   const code = await unaryAs(role, (unary) => codeOf(unary.delete(reservedKey('probe/n1'))));
-  expect(code).toBe(from('writer').includes(role) ? 'ok' : 'FORBIDDEN');
+  expect(code).toBe(atLeast('writer').includes(role) ? 'ok' : 'FORBIDDEN');
 });
 
 test('scans, watches and the count of keys pass over the access record', async () => {
   await using kv = await sdkAs('admin');
+  // Reserved keys begin with 0xff, so this key sorts after the access record.
   await kv.put(Uint8Array.of(0xff, 0xff), 'after');
   const prefix = Uint8Array.of(0xff);
   expect(await collect(kv.scan({ prefix, pageSize: 1 }))).toMatchObject([{ value: 'after' }]);
@@ -352,6 +367,8 @@ test('a change of roles holds for open connections and watches, and is in the au
   await using kv = await sdkAs('orders');
   const watched = codeOf(collect(kv.watch({ prefix: 'config/' })));
   expect(await codeOf(kv.get('config/1'))).toBe('ok');
+  // The role `unknown` is not defined until the next change, which also takes all rights from
+  // `orders`.
   await unaryAs('unknown', async (unary) => {
     expect(await codeOf(unary.get(text('k')))).toBe('UNAVAILABLE');
     await setAccess(cluster, { roles: { orders: {}, unknown: { write: [''] } } });

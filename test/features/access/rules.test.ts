@@ -1,3 +1,6 @@
+// Tests the access record and its rules without a node: reserved keys, prefixes, validation, the
+// descriptions of changes, revocations and rate limits.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
@@ -12,8 +15,10 @@ import { isReserved, reservedKey } from '../../../src/core/reserved-keys.js';
 
 const decode = (fields: object) =>
   decodeAccess(Buffer.from(JSON.stringify({ format: 1, ...fields })));
+/** An object with `count` different names, each with this value. */
 const many = (count: number, value: unknown) =>
   Object.fromEntries(Array.from({ length: count }, (_, i) => [`n${i}`, value]));
+/** The single role `a`, with this rate limit. */
 const limitedTo = (perSecond: number) => decode({ roles: { a: { perSecond } } }).roles;
 const TIME = '2026-12-18T15:00:00Z';
 
@@ -22,6 +27,7 @@ test('only keys under the whole prefix of the store are reserved', () => {
     reservedKey(''),
     reservedKey('tx/1'),
     reservedKey('').subarray(0, -1),
+    // The prefix begins with the byte 0xff, whereas this `ÿ` is two bytes in UTF-8.
     Buffer.from('ÿquorate/'),
   ];
   expect(keys.map(isReserved)).toEqual([true, true, false, false]);
@@ -29,7 +35,7 @@ test('only keys under the whole prefix of the store are reserved', () => {
 
 test('every key in a range that may be scanned may be read', () => {
   const text = fc.string({ unit: fc.constantFrom('a', 'b', 'c'), maxLength: 3 });
-  let inside = 0;
+  let keysInAllowedRanges = 0;
   fc.assert(
     fc.property(fc.array(text, { maxLength: 3 }), text, text, text, (read, gte, lt, key) => {
       const grant = new Grant({ read, write: [] });
@@ -40,12 +46,12 @@ test('every key in a range that may be scanned may be read', () => {
       ]);
       if (!grant.mayScan(Buffer.from(gte), Buffer.from(lt))) return;
       if (key < gte || (lt !== '' && key >= lt)) return;
-      inside += 1;
+      keysInAllowedRanges += 1;
       expect(mayRead).toBe(true);
     }),
     { seed: 20, numRuns: 2_000 },
   );
-  expect(inside).toBeGreaterThan(100);
+  expect(keysInAllowedRanges).toBeGreaterThan(100);
 });
 
 test('a record survives encoding, also with names that objects inherit', () => {
@@ -98,6 +104,7 @@ test.each([
   [{ ...APP, read: [], write: [''] }, undefined],
 ])('changing a role to %j removes: %s', (app, removed) => {
   const changes = describeChanges(decode({ roles: { app: APP } }), decode({ roles: { app } }));
+  // The first line only says that the role was set or deleted.
   expect(changes.slice(1)).toEqual(removed ? [`removed from role app: ${removed}`] : []);
 });
 
@@ -113,6 +120,7 @@ test('a replaced rate limit and a shortened revocation are described with their 
 
 test('a revocation refuses the earlier certificates of its name only', () => {
   const revocations = new Revocations();
+  // Revokes the certificates from before 2 s. A rejection names that time and the certificate's.
   revocations.replace(new Map([['shop', 2_000]]));
   expect(revocations.findRejectionReason({ name: 'shop', notBeforeMs: 1_000 })).toMatch(
     /:02\.000Z.*:01\.000Z/,
@@ -128,6 +136,7 @@ test('at twice its rate for 5 s a role gets its rate and one burst, however ofte
     roles = buildRoles(limitedTo(100), roles);
     if (roles.get('a')?.rate?.tryAcquire(nowMs) === true) allowed += 1;
   }
+  // 100 per second for 5 s, and a burst of 100.
   expect(allowed).toBe(600);
   expect(buildRoles(limitedTo(7), roles).get('a')?.rate?.perSecond).toBe(7);
 });

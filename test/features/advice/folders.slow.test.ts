@@ -24,6 +24,10 @@ import { adviceIn, read, shell, untilPrinted, write } from './operator.js';
 // Some messages advise an operator to empty, delete or give up a data folder. Each test provokes
 // such a message on nodes with real folders, extracts the advised step from its text (`adviceIn`),
 // takes that step, and checks that no key is lost.
+//
+// `cluster.node()` is n1, and starting a running node restarts it. `read` returns all keys and
+// values. `shell` runs a command line in the cluster's folder, where a placeholder such as FILE is
+// an ordinary file name.
 
 const DATA = Object.fromEntries(Array.from({ length: 30 }, (_, i) => [`key/${i}`, `value ${i}`]));
 
@@ -66,15 +70,18 @@ async function provokeUnreadableStoreMessages(): Promise<string[]> {
   const [disk, log, key] = [createFaultyDisk(), recordLog(), Buffer.from('k')];
   const first = await openTestReplica(disk);
   await applyOne(first, key, recordOf(key, 1));
+  // First message: the scrub cannot read a record.
   disk.damagedKey = recordKey(key);
   const { replica, time } = first;
   new Scrub({ replica, timers: time.timers, random: seededRandom(3), log, everyMs: 10 }).start();
   // Enough steps of 10 ms for the scrub to visit all 256 partitions.
   await time.advance(10 * 257);
+  // Second message: a restarted replica cannot scan its records.
   const failingScanDisk = createFaultyDisk();
   await closeReplica(await openTestReplica(failingScanDisk));
   failingScanDisk.indexLoadGate = Promise.reject(new StoreError('failed', 'Input/output error'));
   await openTestReplica(failingScanDisk, { log });
+  // Third message: the store is corrupt, and there is no room to set it aside.
   const opener = {
     ...createMemoryStoreOpener(),
     open: () => Promise.reject(new StoreError('corrupt', 'no manifest')),
@@ -155,11 +162,13 @@ test('a damaged store is offered for deletion only after its node has all keys a
   await using cluster = await startWithData(2);
   for (const node of cluster.nodes) await node.stop();
   for (const node of cluster.nodes) {
+    // LevelDB cannot open a store whose file CURRENT is empty.
     truncateSync(join(folderOf(cluster, node.id), 'CURRENT'));
     await node.start();
   }
   const text = await untilPrinted(cluster, 'kvctl cluster status', /also lost data/);
   expect(text).toContain('has kept a damaged store');
+  // Delete whatever is offered now. If that were a needed store, the read below would miss keys.
   deleteOffered(text);
   const trusted = adviceIn(text, /restart (\w+) once with --trust-folder/);
   await cluster.node(trusted).start({ 'trust-folder': true });
@@ -252,6 +261,7 @@ test('commands that name a node of another cluster do not advise deleting its fo
 
 test('the steps that shrink a cluster to one node say what they delete, and keep all keys', async () => {
   await using cluster = await startWithData(4);
+  // Three steps follow: remove n4, remove the stopped n3, and give up n2 in a rescue.
   const [n1, n2, n3, n4] = ['n1', 'n2', 'n3', 'n4'].map((id) => cluster.node(id));
   if (!n1 || !n2 || !n3 || !n4) throw new Error('four nodes are needed');
 
@@ -296,7 +306,8 @@ test('the steps that shrink a cluster to one node say what they delete, and keep
 
 test('doctor says that a lower replication factor deletes copies, and the step keeps all keys', async () => {
   await using cluster = await startWithData(3);
-  // After a change, a node starts with settings that differ from those of its cluster.
+  // A node may start with settings that differ from the cluster's only after a membership change.
+  // Any change will do.
   expect(await shell(cluster, 'kvctl cluster zone n3 east')).toMatchObject({ code: 0 });
   await cluster.node().start({ replication: 2 });
   await cluster.ready();
@@ -313,6 +324,7 @@ test('a membership change that continues without an absent node keeps all keys, 
   await using cluster = await startWithData(4);
   await cluster.node('n3').stop();
   const remove = 'kvctl cluster remove n4';
+  // This waits for n3, which is down.
   const waiting = shell(cluster, remove);
   const text = await untilPrinted(cluster, 'kvctl cluster changes', /--absent/);
   const option = adviceIn(text, /repeat the change with (--absent \w+)\. That may lose/);

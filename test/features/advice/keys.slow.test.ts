@@ -20,6 +20,9 @@ import { adviceIn, shell } from './operator.js';
 // Some messages advise a step that overwrites, expires or deletes keys or files. Each test provokes
 // such a message, extracts the step from its text (`adviceIn`), takes that step, and checks that it
 // changes only what the message says. The tests share one node, which is emptied before each.
+//
+// `run` executes a shell command, and `succeed` also requires the exit code 0. Both return all
+// output.
 
 let cluster: InProcessCluster;
 let kv: Kv<string>;
@@ -69,6 +72,7 @@ const withTtl = (entries: object, value: number) =>
 
 describe('an import from etcd', () => {
   const IMPORT = 'kvctl import etcd.json --from etcd';
+  // The keys in etcd.json, without and with an etcd lease.
   const PERMANENT = { '/config/a': '1', '/config/b': '2', '/config/empty': '', '/was-leased': 'v' };
   const LEASED = {
     '/lock/x': '',
@@ -97,6 +101,7 @@ describe('an import from etcd', () => {
   });
 
   test.each([
+    // The advised option, and the keys and the TTLs that the import then leaves.
     [/--lease-ttl \w+/, { ...PERMANENT, ...LEASED }, withTtl(LEASED, 600)],
     [/--skip-leased/, PERMANENT, {}],
   ])('advises %s in a dry run, which keeps the permanent keys', async (option, keys, expiring) => {
@@ -291,6 +296,7 @@ test('a backup succeeds once a file from a later time is moved away, and restore
 test('a watch whose --resume names an unrelated file advises using a new file, and leaves the unrelated one unchanged', async () => {
   writeFileSync(pathOf('notes.txt'), 'mine');
   await putAll({ a: '1' });
+  // The exit code 42 shows that the watch has run its command.
   const watch = "kvctl watch --all --exec 'exit 42'";
   const { text } = await run(`${watch} --resume notes.txt`);
   const option = adviceIn(text, /name a new file with (--\w+)/);
@@ -311,6 +317,7 @@ test('the keys that an unreadable saga run names can be deleted without harm to 
   const saga = kv.namespace('shop/').saga('buy', [{ name: 'pay', run: async () => 'paid' }]);
   await saga.run('10', 0);
   const others = await contentsOf(kv);
+  // Run 1 gets invalid JSON in both of its keys. The name of run 10 has the same beginning.
   await putAll({ 'shop/saga/buy/run/1': '{', 'shop/saga/buy/open/1': '{' });
   const { advice } = (await saga.run('1', 0).catch((thrown: unknown) => thrown)) as KvError;
   const keys = adviceIn(advice, /delete the keys (\S+ and \S+),/).replace(' and ', ' ');
@@ -331,6 +338,7 @@ test('the files that cert renew names can be removed or renewed without harm to 
       ]),
     );
   const before = files();
+  // `cert add` refuses a name that exists, and advises renewing it.
   const exists = await run('kvctl cert add admin --role admin --in prod');
   await succeed(`${adviceIn(exists.text, /kvctl cert renew .*/)} --offline`);
   const changed = Object.entries(files()).filter(([name, text]) => text !== before[name]);
@@ -338,12 +346,14 @@ test('the files that cert renew names can be removed or renewed without harm to 
     'admin.pem',
   ]);
 
+  // `cert renew --all` refuses a file of another CA, and advises moving it away.
   const renew = 'kvctl cert renew --all --offline --in prod';
   copyFileSync(pathOf('other/admin.pem'), pathOf('prod/foreign.pem'));
   const foreign = adviceIn((await run(renew)).text, /(prod\/\S+\.pem).*Move that file out/s);
   mkdirSync(pathOf('away'));
   renameSync(pathOf(foreign), pathOf('away/foreign.pem'));
 
+  // With only n1 as a member, it advises deleting the file of n2.
   const text = await succeed('kvctl cert renew --members n1=127.0.0.1:1/a --offline --in prod');
   rmSync(pathOf(`prod/${adviceIn(text, /skipped (\w+):.*Delete its file/)}.pem`));
   expect((await succeed(renew)).match(/\w+\.pem/g)?.sort()).toEqual(['admin.pem', 'n1.pem']);

@@ -1,6 +1,9 @@
 // Runs the commands that the manual and error messages give for a queue, stream, consumer or saga.
 // The name in each command has braces, so a missing quote makes the shell expand it. Other data has
 // similar names (`NEIGHBORS`), and must stay unchanged.
+//
+// `adviceIn(text, pattern)` returns the pattern's first group, or its whole match. A command from
+// the manual has an example name, such as `mail`, which the tests replace.
 
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest';
 import { connect, type Kv, type KvError } from '../../../src/index.js';
@@ -40,6 +43,7 @@ async function connectAs(role: string): Promise<Kv<string>> {
 }
 
 function run(script: string, identity = 'admin'): Promise<string> {
+  // The manual's commands use OLD and NEW for two clusters. Here both are the same one.
   const variables = ['KVCTL_ENDPOINTS', 'OLD', 'NEW'].map(
     (name) => `${name}=${cluster.endpoints.join()}`,
   );
@@ -47,6 +51,7 @@ function run(script: string, identity = 'admin'): Promise<string> {
   return runShell(`${settings}\n${script}`, cluster.folder);
 }
 
+/** The shell commands in one section of a manual page, in order. */
 function commandsUnder(page: string, heading: string): string[] {
   return stepsUnder(readPage(page), heading).map(({ command }) => command);
 }
@@ -145,6 +150,7 @@ test('the rights that a refused consumer advises granting suffice, and do not ap
   await using hook = await connectAs('hook');
   const [handle, onError] = [vi.fn(), vi.fn<(error: unknown) => void>()];
   await using _ = hook.stream(name).consume(name, { handle, onError });
+  // The consumer is refused twice: for its own keys, and then for those of its stream.
   for (const kind of ['consumer', 'stream']) {
     const findAdvice = () =>
       onError.mock.calls

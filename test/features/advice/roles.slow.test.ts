@@ -15,6 +15,10 @@ import { adviceIn, shell } from './operator.js';
 
 // Some messages advise a command that changes or replaces roles. Each test provokes such a message,
 // runs the command from its text, and checks that no role or right is lost without a warning.
+//
+// `adviceIn(text, pattern)` returns the pattern's first group, or its whole match. Uppercase words
+// in the advice are placeholders. The small `max-drift-ms` shortens the wait for a backup's
+// snapshot.
 
 const ORDERS = { read: ['config/'], write: ['orders/', 'lock/'] };
 const OWN = { read: [], write: ['own/'] };
@@ -47,6 +51,8 @@ test.each([{}, { own: OWN }])(
     await setAccess(cluster, { roles });
 
     const { text } = await runAs('writer', 'kvctl restore BACKUP');
+    // The message has one command for a cluster without custom roles, and another for one that has
+    // some.
     const instead = /has custom roles.*`(kvctl restore .*?)` instead/.exec(text)?.[1];
     const line = ('own' in roles && instead) || adviceIn(text, /an admin runs: (.*)/);
     expect(await runAs('admin', line.replaceAll('ADMIN', 'admin.pem'))).toMatchObject({ code: 0 });

@@ -1,4 +1,7 @@
 // Tests the adapters for keyv, unstorage and express-session against a test store.
+//
+// `shared.store.advance` moves the cluster's clock. A failed call has the outcome `none` if it
+// changed nothing (as in `INVALID`), and `unknown` if it may have changed something.
 
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
@@ -11,6 +14,7 @@ import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { all, HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
 
 const shared = sharedStore();
+const TOO_LONG_KEY = 'x'.repeat(9_999);
 const PARTIAL_FAILURE = { ...INVALID, outcome: 'unknown' };
 
 /** Creates a session store, and returns a function that calls one of its methods by name. */
@@ -29,6 +33,7 @@ interface BulkMethods {
  * Does what the constructor of keyv 6 does with an adapter. Keyv 6 itself needs a newer Node.js.
  */
 function adoptAsKeyv6(adapter: KeyvQuorate) {
+  // Reading `capabilities` makes the adapter add the bulk methods of keyv 6.
   expect(adapter.capabilities).toBeUndefined();
   // If an adapter has this too, keyv 6 puts no namespace into the keys.
   expect(adapter).not.toHaveProperty('hasMany');
@@ -50,6 +55,7 @@ async function createKeyv6WithKeys(prefix: string, keys: string[], kv = shared.k
 test('keyv: values expire in the store, and clear spares other namespaces', async () => {
   const one = Object.assign(new KeyvQuorate(shared.kv), { namespace: 'a' });
   const other = Object.assign(new KeyvQuorate(shared.kv), { namespace: 'a/b' });
+  // The third argument is a TTL, which need not be a whole number.
   await Promise.all([one.set('k', 1), other.set('k', 2), other.set('short', 3, HOUR_MS + 0.5)]);
   await one.clear();
   await shared.store.advance(2 * HOUR_MS);
@@ -90,6 +96,8 @@ test('keyv 6: clear removes a value that is not JSON', async () => {
 test('keyv 6: the deletes of a clear are sent as one batch, whose failure the last delete reports', async () => {
   const kv = await shared.connect({ nodes: ['n1'] });
   const adapter = await createKeyv6WithKeys('together/', ['a::1', 'a::2', 'a::3'], kv);
+  // Listing the keys without using their values looks like a `clear`. The close makes the batch
+  // fail.
   await all(adapter.iterator('a'));
   await kv.close();
   expect([await adapter.delete('a::1'), await adapter.delete('a::2')]).toEqual([true, true]);
@@ -107,14 +115,13 @@ test('keyv 6: a delete after an ordinary iteration is not batched, and reports i
 test('keyv 6: deleteMany counts a repeated key once, and deletes the valid keys despite an invalid one', async () => {
   const adapter = await createKeyv6WithKeys('many/', ['a', 'b']);
   expect(await adapter.deleteMany(['a', 'c', 'a'])).toEqual([true, false, false]);
-  await expect(adapter.deleteMany(['x'.repeat(9_999), 'b'])).rejects.toMatchObject(PARTIAL_FAILURE);
+  await expect(adapter.deleteMany([TOO_LONG_KEY, 'b'])).rejects.toMatchObject(PARTIAL_FAILURE);
   expect(await adapter.has('b')).toBe(false);
 });
 
 test('keyv 6: a failed setMany has the outcome none only if it stored nothing', async () => {
-  const tooLong = 'x'.repeat(9_999);
-  await expect(createKeyv6WithKeys('partial/', [tooLong])).rejects.toMatchObject(INVALID);
-  await expect(createKeyv6WithKeys('partial/', [tooLong, 'b'])).rejects.toMatchObject(
+  await expect(createKeyv6WithKeys('partial/', [TOO_LONG_KEY])).rejects.toMatchObject(INVALID);
+  await expect(createKeyv6WithKeys('partial/', [TOO_LONG_KEY, 'b'])).rejects.toMatchObject(
     PARTIAL_FAILURE,
   );
   expect(await shared.kv.count('partial/')).toBe(1);
@@ -174,8 +181,10 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
   });
   const hasFailedThrice = () => calls >= 3;
   while (!hasFailedThrice()) await driver.setItem('k', 'v');
+  // One warning for each distinct error: `sync` and `async`.
   expect(warn).toHaveBeenCalledTimes(2);
   driver.dispose();
+  // A second driver's watch shows that further changes were delivered.
   const callsBefore = calls;
   const seen: string[] = [];
   other.watch((_, key) => seen.push(key));
@@ -240,6 +249,7 @@ test.each<object>([
   },
 );
 
+/** A cookie that lasts `n` hours. */
 const cookie = (n: number) => ({ maxAge: n * HOUR_MS, originalMaxAge: n * HOUR_MS });
 
 /** The methods of an adapter by name. A write stores `n`, or a value that lives for `n` hours. */
@@ -288,6 +298,7 @@ const ADAPTERS: Record<string, (prefix: string) => { writes: Calls; reads: Calls
 test.each(Object.entries(ADAPTERS))(
   '%s: concurrent calls have the same results as sequential ones',
   async (name, callsUnder) => {
+    // Random writes, followed by every read, run once without waiting and once one after another.
     const { writes, reads } = callsUnder('names/');
     const keys = ['a', 'b'];
     const step = fc.tuple(

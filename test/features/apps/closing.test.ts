@@ -1,3 +1,6 @@
+// `kv.close()` must let every call that has begun finish, even if the call has further requests to
+// send. The tests run on three simulated nodes.
+
 import { promisify } from 'node:util';
 import session from 'express-session';
 import { expect, test } from 'vitest';

@@ -21,6 +21,7 @@ function withScanningClient(
       return link.fetchPage(request, signal);
     });
     await body(kv, async (work) => {
+      // Let the earlier writes finish, and their short TTLs expire.
       await sim.sleep(100);
       limits.length = 0;
       await work();
@@ -29,6 +30,10 @@ function withScanningClient(
   });
 }
 
+/**
+ * Of 4,000 keys, only every third one from 2,000 to 2,899 is live. The others are deleted or
+ * expired.
+ */
 const isLive = (n: number) => n >= 2_000 && n < 2_900 && n % 3 === 0;
 const nameOf = (n: number) => String(n).padStart(5, '0');
 
@@ -56,13 +61,15 @@ test('a scan with a limit passes deleted and expired keys in at most one more re
       });
       expect(asked.length).toBeLessThanOrEqual(unlimited.length + 1);
     }
-    const given = await listPageLimits(() => all(kv.scan({ limit: 1, pageSize: 500 })));
-    expect(given).toEqual([1, 500, 500, 500, 500, 500]);
+    // The first page asks for just the limit. The others keep to an explicit `pageSize`.
+    const withPageSize = await listPageLimits(() => all(kv.scan({ limit: 1, pageSize: 500 })));
+    expect(withPageSize).toEqual([1, 500, 500, 500, 500, 500]);
   }));
 
 test('stats and a new worker pass the tombstones of finished jobs in few requests', () =>
   withScanningClient(async (kv, listPageLimits) => {
     const jobs = kv.namespace(`${buildPatternPrefix('queue', 'q')}job/`);
+    // These tombstones sort before the key of any real job.
     await jobs.batch(upTo(11_000).map((n) => ({ type: 'delete', key: `00000000${nameOf(n)}` })));
     const queue = kv.queue<string>('q');
     await queue.add('last');

@@ -1,4 +1,9 @@
 // What becomes of jobs when their workers are stopped or killed, as during a deployment.
+//
+// At the deadline of `stop`, a worker aborts its handlers' signals, and gives them a grace period
+// of 500 ms to end. `sim.until` returns the virtual milliseconds that it waited. `startClient`
+// starts a client in a process that can be killed, and its third argument sees each call, which it
+// may drop.
 
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
@@ -21,10 +26,11 @@ async function crashWhileRunning(sim: SimCluster, jobs: readonly string[]): Prom
   let begun = 0;
   kv.queue('q').work(() => (begun++, never()), { concurrency: jobs.length, leaseMs: 500 });
   await sim.until(() => begun === jobs.length);
-  process.kill(false);
+  process.kill(/* lostInFlight */ false);
 }
 
 describe('at the deadline of stop', () => {
+  // How a handler can react to its aborted signal.
   const ends: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unknown>][] = [
     ['throws', (signal) => once(signal, 'abort').then(() => signal.throwIfAborted())],
     ['returns', (signal) => once(signal, 'abort')],
@@ -50,9 +56,10 @@ describe('at the deadline of stop', () => {
         await sim.until(() => signals.length === 8);
         let isStopped = false;
         void worker.stop({ timeoutMs: 2_000 }).then(() => (isStopped = true));
+        // The signals fire only at the deadline, and `stop` returns soon after the grace period.
         expect(await sim.until(() => signals.every((one) => one.aborted))).toBeGreaterThan(1_900);
         expect(await sim.until(() => isStopped)).toBeLessThan(1_100);
-        old.process.kill(false);
+        old.process.kill(/* lostInFlight */ false);
 
         const attempts: number[] = [];
         queue.work((_n, { attempt }) => attempts.push(attempt) && never(), options);
@@ -78,6 +85,7 @@ describe('at the deadline of stop', () => {
         const why = expect.stringContaining(
           how === 'never ends' ? 'died' : 'was stopped',
         ) as unknown;
+        // A job that does not run again becomes a dead letter, whose error says why.
         expect([runs, errors]).toEqual(how === 'throws' ? [2, []] : [1, [why]]);
       }),
   );
@@ -91,6 +99,7 @@ describe('at the deadline of stop', () => {
       await sim.until(() => jobs.length === 1);
       await old.stop({ timeoutMs: 0 });
       queue.work((_, job) => jobs.push(job) && never());
+      // This waits until the old handler has ended.
       await old.stop();
       expect([jobs.length, await queue.stats()]).toMatchObject([2, { running: 1 }]);
     }));
@@ -119,6 +128,7 @@ test('a step of a saga is not done if it returns because its signal has fired', 
     const halfWay = kv.saga('s', [{ name: 'a', run: () => leaving.abort() }], { leaseMs: 500 });
     await expect(halfWay.run('1', 0, { signal: leaving.signal })).rejects.toThrow('stopped');
     expect(await halfWay.status('1')).toMatchObject({ done: [], failures: 0 });
+    // Wait for the lease to expire. A second run must then execute the step again.
     await sim.sleep(500);
     const whole = kv.saga('s', [{ name: 'a', run: () => 'whole' }]);
     expect(await whole.run('1', 0)).toEqual({ state: 'done', results: { a: 'whole' } });
@@ -127,14 +137,15 @@ test('a step of a saga is not done if it returns because its signal has fired', 
 describe('the jobs of a worker that has died', () => {
   test.each([1, 200])('run one at a time, and do not hold up %i other jobs', (others) =>
     withOneNode(async (kv, sim) => {
+      // The three jobs of the dead worker take 2 s each, and new jobs take no time.
       await crashWhileRunning(sim, ['a', 'b', 'c']);
       await sim.sleep(600);
       const queue = kv.queue<string>('q');
       await Promise.all(upTo(others).map(() => queue.add('new')));
-      let [running, most, done] = [0, 0, 0];
+      let [running, mostRunning, done] = [0, 0, 0];
       const handler = async (data: string): Promise<void> => {
         if (data !== 'new') {
-          most = Math.max(most, ++running);
+          mostRunning = Math.max(mostRunning, ++running);
           await sim.sleep(2_000);
           running--;
         }
@@ -144,8 +155,8 @@ describe('the jobs of a worker that has died', () => {
       expect(await sim.until(() => done === others)).toBeLessThan(900);
       await queue.add('new');
       expect(await sim.until(() => done === others + 1)).toBeLessThan(50);
-      await sim.until(() => done === others + 4);
-      expect(most).toBe(1);
+      await sim.until(() => done === others + 1 + 3);
+      expect(mostRunning).toBe(1);
     }),
   );
 
@@ -177,6 +188,7 @@ test('tryAdd returns whether it has added the job, and the state of the job with
     await sim.sleep(300);
     expect(await queue.tryAdd('c', { id })).toEqual({ id, added: false, state: 'dead' });
     await queue.remove(id);
+    // The first call adds the job, and the second finds it.
     for (const added of [true, false]) {
       const result = await queue.tryAdd('d', { id, delayMs: 60_000 });
       expect(result).toEqual({ id, added, state: 'delayed' });
@@ -189,7 +201,9 @@ describe.each(['done', 'removed'])('a job with an id that is %s', (how) => {
       await kv.queue('q').add('mail', { id: 'ada' });
       let left = writes;
       const dying: Client = await startClient(sim, 'dying', (call, link) =>
-        call.kind === 'get' || left-- > 0 ? link.send(call) : dying.process.kill(false),
+        call.kind === 'get' || left-- > 0
+          ? link.send(call)
+          : dying.process.kill(/* lostInFlight */ false),
       );
       if (how === 'done') dying.kv.queue('q').work(() => {}, { leaseMs: 500 });
       else void dying.kv.queue('q').remove('ada');
@@ -208,11 +222,14 @@ test('if a worker dies between deleting the id and the job, a new job can use th
     // The writes are the claim, the delete of the id and the delete of the job.
     let writes = 0;
     const dying: Client = await startClient(sim, 'dying', (call, link) =>
-      call.kind === 'get' || ++writes <= 2 ? link.send(call) : dying.process.kill(false),
+      call.kind === 'get' || ++writes <= 2
+        ? link.send(call)
+        : dying.process.kill(/* lostInFlight */ false),
     );
     dying.kv.queue('q').work(() => {}, { leaseMs: 500 });
     await sim.until(() => writes === 3);
     for (const added of [true, false]) {
+      // Between the two calls, a worker finishes the first job, which must not free the id.
       const second = await queue.tryAdd('second', { id: 'ada', delayMs: 60_000 });
       expect(second).toMatchObject({ added, state: 'delayed' });
       queue.work(() => {});
@@ -228,6 +245,7 @@ test('a dead letter whose id entry is missing can still be removed', () =>
     await queue.add('mail', { id: 'ada' });
     queue.work(() => Promise.reject(new Error('no route')), { retries: 0 });
     await sim.sleep(200);
+    // This key maps the job's id to the job.
     await kv.delete('queue/q/#id/ada');
     for (const { id } of await all(queue.deadLetters())) await queue.remove(id);
     expect(await kv.count('queue/')).toBe(0);

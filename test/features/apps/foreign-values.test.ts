@@ -1,5 +1,8 @@
 // Values that `instanceof` or JSON would get wrong: those from a second copy of the SDK, those from
 // another realm (a `vm` context, as in Jest), and those that JSON cannot represent.
+//
+// `own` is the SDK of this test, and `other` is the second copy. With the option `strict`, a
+// connection throws where it would otherwise warn.
 
 import { cpSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -33,6 +36,7 @@ describe('with two copies of the SDK', () => {
     const instancesOf = (kind: abstract new (...given: never[]) => unknown) =>
       things.flatMap((thing, index) => (thing instanceof kind ? [index] : []));
     expect(other.KvError).not.toBe(KvError);
+    // For each class, the indexes of its instances in `things`.
     expect([other.KvError, SagaAbort, Declined].map(instancesOf)).toEqual([[0], [1, 2], [1]]);
   });
 
@@ -72,6 +76,7 @@ describe('from another realm,', () => {
     await kv.withCodec({ name: 'own', encode: () => bytes, decode: () => 0 }).put('coded', 0);
     const options = runInNewContext('({ prefix: Uint8Array.of(1) })') as { prefix: Uint8Array };
     const scan = kv.scan(options);
+    // The scan must have copied its prefix already.
     options.prefix[0] = 9;
     expect(await all(scan)).toMatchObject([{ value: Uint8Array.of(1, 2) }]);
     await expect(kv.put('k', new Int8Array(1) as never)).rejects.toMatchObject(INVALID);
@@ -84,6 +89,8 @@ describe('from another realm,', () => {
   });
 
   test('an abort signal cancels a call', async () => {
+    // Like a signal of another realm, this is no instance of AbortSignal. The second `lock` waits
+    // for the first until it is aborted.
     const signal = Object.assign(new EventTarget(), { aborted: false, reason: undefined });
     const taking = shared.kv
       .lock('l')

@@ -25,6 +25,7 @@ test('an unstorage driver that is mounted by name opens its own connection, and 
   await Promise.all([driver.setItem('a', 'b'), driver.dispose()]);
   expect(close).toHaveBeenCalledOnce();
   expect(await kv.getEntry('m/a')).toMatchObject({ value: 'b', expiresAtMs: expect.any(Number) });
+  // Neither a missing identity file nor a connection in place of options is accepted.
   await expect(mountDriver({ identity: 'none.pem' }).getItem('a')).rejects.toMatchObject(INVALID);
   expect(() => mountDriver(kv as object)).toThrow('quorateDriver');
 });
@@ -32,6 +33,8 @@ test('an unstorage driver that is mounted by name opens its own connection, and 
 // Next.js fails a build if a page reads the wall clock or randomness
 // (src/io/ports/detached-ports.ts).
 test("no read uses the wall clock or randomness in its caller's async context", async () => {
+  // The store of `render` is set only in the caller's async context, as while Next.js renders a
+  // page.
   const render = new AsyncLocalStorage<true>();
   const uses: unknown[] = [];
   const record =
@@ -56,6 +59,8 @@ test("no read uses the wall clock or randomness in its caller's async context", 
 test('requests without a key take turns among the members', async () => {
   await using kv = await connect(options());
   const { router, map } = connectionOf(kv);
-  const next = () => map.placement?.preference[router.nextPartition(0)]?.[0];
+  // The index of the member that gets the next request without a key: the first replica of its
+  // partition.
+  const next = () => map.placement?.preference[router.nextPartition(/* nowMs */ 0)]?.[0];
   expect(Array.from({ length: 6 }, next)).toEqual([1, 2, 0, 1, 2, 0]);
 });

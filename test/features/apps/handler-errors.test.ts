@@ -14,7 +14,9 @@ type Start = (
   options?: { onError: () => void },
 ) => Promise<unknown>;
 
+const OVER_A_MINUTE_MS = 65_000;
 const NO_SIGNAL = new AbortController().signal;
+/** A schema whose validation calls `check`. */
 const schemaOf = (check: () => unknown): StandardSchema<unknown> => ({
   '~standard': { version: 1, validate: () => ({ value: check() }) },
 });
@@ -126,6 +128,7 @@ test.each(Object.entries(HANDLERS_WITH_ON_ERROR))(
 test.each(Object.entries(HANDLERS_WITH_SIGNAL))(
   'after an abort, %s causes a warning only if it fails for another reason',
   async (_, start) => {
+    // The warnings if the handler calls `end` after `kv.close()` has aborted its signal.
     const afterClose = (end: (signal: AbortSignal, kv: Kv<string>) => unknown) =>
       warningsOf(async (kv, sim) => {
         let isRunning = false;
@@ -139,6 +142,7 @@ test.each(Object.entries(HANDLERS_WITH_SIGNAL))(
         await sim.sleep(1_000);
       });
     expect(await afterClose((signal) => signal.throwIfAborted())).toEqual([]);
+    // This get fails only because the connection is closed.
     expect(await afterClose((_signal, kv) => kv.get('k'))).toEqual([]);
     expect(await afterClose(buggyFunction)).toEqual([expect.stringContaining('the bug')]);
   },
@@ -158,13 +162,14 @@ test('a repeated error is shown again after a minute with its count, and hides n
     const queue = kv.queue<number>('q');
     queue.work(
       (n) => {
+        // Errors that differ only in a number count as the same error.
         if (n === 50) throw new Error('a rare error');
         throw new Error(`no user ${n}`);
       },
       { retries: 0, concurrency: 10 },
     );
     await Promise.all(upTo(51).map((n) => queue.add(n)));
-    await sim.sleep(65_000);
+    await sim.sleep(OVER_A_MINUTE_MS);
     await queue.add(99);
     await sim.sleep(1_000);
   });
@@ -183,13 +188,14 @@ test('a connection shows 20 different errors a minute, and says that it omits th
       kv.queue(`q${n}`).work(handler, { retries: 0 });
     }
     await sim.until(() => handler.mock.calls.length === 30);
-    await sim.sleep(65_000);
+    await sim.sleep(OVER_A_MINUTE_MS);
     await Promise.all(upTo(30).map((n) => kv.queue(`q${n}`).add(1)));
     await sim.until(() => handler.mock.calls.length === 60);
   });
   // In each of the two minutes: 20 warnings, and one more that announces the omissions.
   expect(warnings).toHaveLength(42);
   expect(warnings[20]).toMatch(/the bug[^]*further errors are omitted for a minute\.$/);
+  // Of the first minute's 30 errors, 21 were shown and 9 omitted.
   expect(warnings[41]).toMatch(/further errors .* Omitted since the last warning: 9\.$/);
 });
 
@@ -211,6 +217,8 @@ test('events that do not fit into one transaction cause no warning', async () =>
     kv.stream<number>('s').consume('c', {
       apply({ event }, tx) {
         try {
+          // Four events need 80 puts, more than a transaction may have. The consumer must use
+          // smaller batches.
           for (const n of upTo(20)) tx.put(`model/${event}/${n}`, 'v');
         } catch {
           throw new Error('cannot update the model');

@@ -1,3 +1,7 @@
+// Tests `kv.ping`, which succeeds if all keys are available at a consistency level, and
+// `kv.monitor`, which pings periodically. `sim.until` returns the virtual milliseconds that it
+// waited, and `cutLink` cuts the client off from all nodes.
+
 import { once } from 'node:events';
 import type { AddressInfo } from 'node:net';
 import { expect, test } from 'vitest';
@@ -34,8 +38,9 @@ test('ping succeeds only at the levels that work, as nodes freeze or are cut off
 test('ping fails if only some keys have lost their majority', () =>
   withSimCluster(5, {}, async (sim) => {
     const kv = await sim.connect();
+    // Crash two of the three replicas of one key. Three of the five nodes stay up.
     const [first = '', second = ''] = kv.preferenceOf('k');
-    for (const id of [first, second]) sim.machine(id).crash(false);
+    for (const id of [first, second]) sim.machine(id).crash(/* power failure */ false);
     expect(await listWorkingLevels(kv)).toEqual(['ONE']);
   }));
 
@@ -56,6 +61,7 @@ test('ping fails on time if no node responds, and a monitor reports each change 
     await sim.sleep(4_000);
     restore();
     await sim.until(() => calls.length === 2);
+    // A stopped monitor must not report the second cut.
     monitor.stop();
     cutLink(sim);
     await sim.sleep(3_000);
@@ -68,6 +74,7 @@ test('the health check recipe responds with 503 without a quorum', async () => {
   await once(server, 'listening');
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/healthz`;
   await expect.poll(async () => (await fetch(url)).status).toBe(200);
+  // Cuts each node off from the others.
   store.partition('n1', 'n2', 'n3');
   expect((await fetch(url)).status).toBe(503);
   server.close();

@@ -37,6 +37,7 @@ const PATTERNS = {
       kv.stream('s').consume('c', { ...OPTIONS, handle: (_, { signal }) => work(signal) }),
   },
   saga: {
+    // A saga has no way to only store a run, so this starts one and abandons it in its first step.
     add(kv) {
       const leaving = new AbortController();
       const saga = kv.saga('s', [{ name: 'step', run: () => leaving.abort() }], OPTIONS);
@@ -115,6 +116,7 @@ const TABLE = [
 ] as const;
 
 describe.each(TABLE)('after %s, work that %s', (event, work, outcomes) => {
+  // One test for each column of the table.
   const cells = Object.entries<Pattern>(PATTERNS).map(
     ([name, pattern], n) => [name, outcomes[n], pattern] as const,
   );

@@ -1,3 +1,6 @@
+// Tests the calls that change a key's expiry, and those that work on a whole prefix.
+// `shared.store.advance` moves the cluster's clock.
+
 import { describe, expect, test } from 'vitest';
 import { jsonCodec, type PrefixProgress } from '../../../src/index.js';
 import { HOUR_MS, INVALID, sharedStore, upTo } from '../../support/shared-store.js';
@@ -8,6 +11,7 @@ const expiryOf = async (key: string) => (await shared.kv.getEntry(key))?.expires
 describe('the expiry of a key', () => {
   test('is moved by touch, which keeps the stored bytes and does not revive an expired key', async () => {
     await shared.kv.put('t', '{ }', { ttlMs: HOUR_MS });
+    // Decoding and encoding the JSON would lose the blank in `{ }`.
     expect(await shared.kv.withCodec(jsonCodec).touch('t', { ttlMs: 3 * HOUR_MS })).toBe(true);
     await shared.store.advance(2 * HOUR_MS);
     expect(await shared.kv.get('t')).toBe('{ }');
@@ -18,6 +22,7 @@ describe('the expiry of a key', () => {
 
   test('is kept by atomic only with keepTtl, which does not prevent a delete', async () => {
     const { expiresAtMs } = await shared.kv.put('a', '1', { ttlMs: HOUR_MS });
+    // With `keepTtl`, `ttlMs` does not replace an existing expiry.
     await shared.kv.atomic('a', () => '2', { keepTtl: true, ttlMs: 1 });
     expect(await expiryOf('a')).toBe(expiresAtMs);
     await shared.kv.atomic('a', () => '3');
@@ -41,6 +46,7 @@ describe('the expiry of a key', () => {
     await shared.kv.counter('c').add(1, { ttlMs: HOUR_MS });
     const expiresAtMs = await expiryOf('c');
     const adds = counters.flatMap((c) => upTo(200).map(() => c.add(1, { ttlMs: 9 * HOUR_MS })));
+    // The counter was 1, so the 400 additions return 2 to 401.
     expect(new Set(await Promise.all(adds))).toEqual(new Set(upTo(400).map((n) => n + 2)));
     expect(await expiryOf('c')).toBe(expiresAtMs);
     await shared.store.advance(2 * HOUR_MS);
@@ -50,6 +56,8 @@ describe('the expiry of a key', () => {
 
 describe('prefixes', () => {
   test.each([
+    // The method, the outcome of its interruption (`none`: nothing has changed), and the keys left
+    // in the end.
     ['count', 'none', 27],
     ['deletePrefix', 'unknown', 2],
   ] as const)(

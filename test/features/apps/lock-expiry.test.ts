@@ -1,5 +1,8 @@
 // The key of a lock has a storage TTL, so that abandoned locks do not accumulate. It is a week
 // longer than the lease, so that wrong clocks cannot free a lock that is held.
+//
+// `setSkew` sets the error of a machine's wall clock. Hosts 0 to 2 are the nodes, and `hosts()`
+// includes the clients.
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
@@ -10,6 +13,7 @@ import { startClient } from './sim-client.js';
 
 const DAY_MS = 24 * HOUR_MS;
 
+/** The days until each stored key expires, in the order of the keys. */
 async function daysLeftOf(kv: Kv<string>, nowMs: number): Promise<number[]> {
   const entries = await all(kv.scan());
   return entries.map(({ expiresAtMs = Infinity }) => Math.round((expiresAtMs - nowMs) / DAY_MS));
@@ -23,12 +27,14 @@ test.each([0, 1_000])(
       await kv.lock('order/1', { ttlMs: 600 });
       await kv.election('chief', { ttlMs: DAY_MS }).campaign('me');
       await sim.sleep(afterMs);
-      process.kill(false);
+      process.kill(/* lostInFlight */ false);
+      // The election's lease is one day, and the lock's is almost none.
       expect(await daysLeftOf(await sim.connect(), sim.wallMs)).toEqual([8, 7]);
     }),
 );
 
 test('the key of a lock that was handed over to a waiter who has left is gone after a minute', () =>
+  // These settings make the node drop the expired record from its disk soon.
   withSimCluster(1, { horizonEveryMs: 5_000, horizonLagMs: 10_000 }, async (sim) => {
     const kv = await sim.connect();
     const first = await kv.lock('order/1');
@@ -36,6 +42,7 @@ test('the key of a lock that was handed over to a waiter who has left is gone af
     await sim.sleep(30);
     const third = (await sim.connect()).lock('order/1', { waitMs: 200 });
     await sim.sleep(30);
+    // The lock passes to the second client. The third gives up, so the next handover finds nobody.
     await first.release();
     await expect(third).rejects.toMatchObject({ code: 'TIMED_OUT' });
     const last = await second;
@@ -63,6 +70,7 @@ test('a lock outlasts clocks that jump by days, and fencing tokens grow after it
       await sim.sleep(30_000);
       return sim.connect();
     };
+    // The key expires after 8 days: the lease of one day, and a week.
     expect(await (await connectAfter(7)).tryLock('order/1')).toBeUndefined();
     const kv = await connectAfter(16);
     expect(await kv.count('lock/')).toBe(0);

@@ -1,5 +1,8 @@
 // A session, or a read with `minVersion`, waits for a version that it has seen. These tests check
 // that it waits only as long as that write can still arrive.
+//
+// The outcome `none` means that a failed request had no effect. A client should try again only if
+// the error is `retryable`.
 
 import { expect, test } from 'vitest';
 import type { Kv, KvError, Version } from '../../../src/index.js';
@@ -24,13 +27,14 @@ function countReads({ world }: SimCluster): number {
 async function seeOnOneReplica(sim: SimCluster, kv: Kv<string>) {
   await sim.store(['n1'], 'cart', 'lamp');
   const session = kv.session();
-  for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
+  for (const id of ['n2', 'n3']) sim.machine(id).crash(/* power failure */ false);
   const { version } = (await session.getEntry('cart')) as { version: Version };
-  sim.machine('n1').crash(false);
+  sim.machine('n1').crash(/* power failure */ false);
   await start(sim, ['n2', 'n3']);
   return { session, version };
 }
 
+/** Restarts these nodes, and gives them time to settle. */
 async function start(sim: SimCluster, ids: readonly string[]): Promise<void> {
   for (const id of ids) sim.machine(id).start();
   await sim.until(() => ids.every((id) => sim.machine(id).node?.replica.connected));
@@ -49,7 +53,8 @@ test.each([
   withSimCluster(3, NO_REPAIR, async (sim) => {
     const { session } = await seeOnOneReplica(sim, await sim.connect());
     const token = await session.token();
-    for (const id of lost.slice(1)) sim.machine(id).crash(false);
+    // n1 is down already.
+    for (const id of lost.slice(1)) sim.machine(id).crash(/* power failure */ false);
     await startEmpty(sim, lost);
     const kv = await sim.connect();
 
@@ -58,6 +63,7 @@ test.each([
     expect(error).toMatchObject({ code: 'STALE', outcome: 'none', retryable: false });
     expect(error.message).toMatch(/start a new session/i);
     expect(error.advice).toMatch(/kv\.session\(\)/);
+    // A single read: the client did not retry.
     expect(countReads(sim) - reads).toBe(1);
     expect(await failureOf(session.get('cart', { maxStaleMs: 0 }))).toMatchObject({
       advice: error.advice,

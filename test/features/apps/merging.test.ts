@@ -27,8 +27,10 @@ test('the changes on both sides of a network partition are merged, and an add wi
   expect(await left.mergingCounter('c').get()).toBe(100);
 
   await shared.store.heal();
+  // 100 - 3 - 4, in one key for each of the two connections.
   expect([await whole.mergingCounter('c').get(), await whole.count('counter/c/')]).toEqual([93, 2]);
   expect(await whole.mergingSet('s').values()).toEqual(new Set(['again', 'new']));
+  // A map keeps concurrent values, until a later `set` replaces them all.
   expect(new Set(await whole.mergingMap('m').getAll('f'))).toEqual(new Set(['left', 'right']));
   await whole.mergingMap('m').set('f', 'both');
   expect(await whole.mergingMap('m').getAll('f')).toEqual(['both']);
@@ -39,6 +41,7 @@ test.each([true, false])(
   async (isStored) => {
     const counter = shared.kv.mergingCounter(`unknown/${isStored}`);
     await counter.add(1);
+    // `Keyspace` implements `Kv`. Its next put times out, with or without having stored the value.
     const put = vi.spyOn(Keyspace.prototype, 'put');
     put.mockImplementationOnce(async function (this: Keyspace<unknown>, key, value) {
       put.mockRestore();
@@ -58,10 +61,13 @@ test.each(['no', 'cas', 'delete'] as const)(
     const kv = shared.kv.namespace(`${failing}/`);
     const counter = kv.mergingCounter('c');
     await counter.add(1_000);
+    // The keys of 20 other connections, each of which has added 1.
     await kv.putMany(upTo(20).map((i) => [`counter/c/#${i}`, '1']));
     expect([await counter.get(), await kv.count('')]).toEqual([1_020, 21]);
     await shared.store.advance(2 * HOUR_MS);
     if (failing !== 'no') {
+      // A compaction writes one key with the sum (`cas`), and then deletes the idle keys
+      // (`delete`).
       await using other = await shared.connect();
       const spy = vi.spyOn(Keyspace.prototype, failing);
       spy.mockRejectedValue(new KvError('TIMED_OUT', 'No answer came.'));
@@ -79,6 +85,8 @@ test('a read of a counter misses nothing if another read compacts it meanwhile',
   const counter = shared.kv.mergingCounter('overtaken');
   await shared.kv.putMany(upTo(20).map((i) => [`counter/overtaken/#${i}`, '1']));
   await shared.store.advance(2 * HOUR_MS);
+  // While the outer read fetches the compacted sum, and finds none, another read compacts the
+  // counter.
   const read = vi.spyOn(Keyspace.prototype, 'getEntry').mockImplementationOnce(async () => {
     read.mockRestore();
     await counter.get();

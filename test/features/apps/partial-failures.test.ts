@@ -1,5 +1,5 @@
 // A command that fails halfway must not claim that nothing was changed. Its outcome is `none` only
-// if it has written nothing.
+// if it has written nothing, and otherwise `unknown`.
 
 import { expect, test } from 'vitest';
 import { kvctl } from '../../support/kvctl.js';
@@ -12,6 +12,7 @@ test.each([
   [['import', '-'], TRUNCATED_AFTER_ONE_ENTRY, 'unknown'],
   [['import', '-', '--dry-run'], TRUNCATED_AFTER_ONE_ENTRY, 'none'],
   [['import', '-'], '[{"key":', 'none'],
+  // The empty key is invalid, so `del` fails when it gets there.
   [['del', 'a', ''], '', 'unknown'],
   [['del', '', 'a'], '', 'none'],
 ])('kvctl %j with the input %j fails with the outcome %s', async (args, input, outcome) => {

@@ -11,6 +11,7 @@ const WINDOWS = 4;
 /** Adds 1 from several connections for a few windows, and returns the sums that `add` returned. */
 async function addUnderLoad(sim: SimCluster): Promise<number[]> {
   const kvs = await Promise.all(Array.from({ length: CONNECTIONS }, () => sim.connect()));
+  // End in the middle of the last window, so that no further one begins.
   const untilMs = sim.wallMs + (WINDOWS - 0.5) * WINDOW_MS;
   const sums: number[] = [];
   await Promise.all(
@@ -23,6 +24,7 @@ async function addUnderLoad(sim: SimCluster): Promise<number[]> {
 
 /** Checks that each window has counted from 1 without a gap, and returns the number of windows. */
 function countWindows(sums: readonly number[]): number {
+  // A window that has returned a sum must also have returned the sum before it.
   const countOf = (sum: number) => sums.filter((told) => told === sum).length;
   expect(sums.filter((sum) => sum > 1 && countOf(sum) > countOf(sum - 1))).toEqual([]);
   return countOf(1);
@@ -38,7 +40,7 @@ test('a busy counter restarts once per window, and its additions need no reads',
 test('a busy counter expires even if one node is too old to add with a TTL', () =>
   withSimCluster(3, {}, async (sim) => {
     const older = sim.machine('n1');
-    older.crash(false);
+    older.crash(/* power failure */ false);
     older.knows = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
     older.start();
     await sim.until(() => older.node?.replica.connected === true);

@@ -1,4 +1,7 @@
 // Runs the example code of src/client/docs/recipes.md.
+//
+// `shared.store.advance` moves the cluster's clock. The helpers `logins`, `users`, `inventory` and
+// so on are the recipes.
 
 import { readdirSync, readFileSync } from 'node:fs';
 import { beforeEach, expect, expectTypeOf, onTestFinished, test, vi } from 'vitest';
@@ -32,12 +35,13 @@ test('the page of recipes shows exactly the files that are tested here', () => {
 });
 
 test('a login lasts while it is used, until the user logs out', async () => {
-  const app = logins(shared.kv, 3 * HOUR_MS);
+  const app = logins(shared.kv, /* ttlMs */ 3 * HOUR_MS);
   const [used, unused] = [await app.logIn('ada'), await app.logIn('ada')];
   await shared.store.advance(2 * HOUR_MS);
   await app.userOf(used);
   await shared.store.advance(2 * HOUR_MS);
   expect([await app.userOf(used), await app.userOf(unused)]).toEqual(['ada', undefined]);
+  // Returns the number of logins that it ended.
   expect(await app.logOutEverywhere('ada')).toBe(1);
   expect(await app.userOf(used)).toBeUndefined();
 });
@@ -82,7 +86,7 @@ test('atomic takes keys of several views, each with its type, and refuses invali
 
 test('the inventory reserves no more than its stock, and counts a repeated order once', async () => {
   const app = inventory(shared.kv);
-  await app.create('lamp', 2);
+  await app.create('lamp', /* stock */ 2);
   const got = await Promise.all(['a', 'a', 'b', 'c'].map((order) => app.reserve('lamp', order)));
   expect(got).toEqual([true, true, true, false]);
 });
@@ -122,6 +126,7 @@ test('service discovery keeps its list while it is cut off, and then drops the s
   withSimCluster(3, {}, async (sim) => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     onTestFinished(() => void vi.useRealTimers());
+    // The recipe uses `setInterval`, so its fake timers must advance along with the simulation.
     const run = async (seconds: number) => {
       for (let i = 0; i < seconds; i++) {
         vi.advanceTimersByTime(1_000);
@@ -129,13 +134,17 @@ test('service discovery keeps its list while it is cut off, and then drops the s
       }
     };
     const start = async (id: string) => {
-      const { kv } = await startClient(sim, id, undefined, 0);
-      return { kv, ...(await discovery(kv, () => {}, 3_000).register('api', id, `http://${id}`)) };
+      // The instances run on host 0, so `cutLink` cuts off only the client that discovers them.
+      const { kv } = await startClient(sim, id, /* send */ undefined, /* host */ 0);
+      return {
+        kv,
+        ...(await discovery(kv, () => {}, /* ttlMs */ 3_000).register('api', id, `http://${id}`)),
+      };
     };
     const [, crashing, leaving] = [await start('a'), await start('b'), await start('c')];
     const lines: string[] = [];
     const api = await discovery(await sim.connect(), (line) => lines.push(line)).discover('api');
-    sim.machine('n2').crash(false);
+    sim.machine('n2').crash(/* power failure */ false);
     const restoreLink = cutLink(sim);
     await crashing.kv.close();
     await leaving.deregister();
@@ -147,7 +156,8 @@ test('service discovery keeps its list while it is cut off, and then drops the s
   }));
 
 test('the rate limiter lets a fixed number through in each minute', async () => {
-  const burst = () => Promise.all(upTo(20).map(() => isAllowed(shared.kv, 'ada', 5)));
+  const burst = () =>
+    Promise.all(upTo(20).map(() => isAllowed(shared.kv, 'ada', /* per minute */ 5)));
   expect((await burst()).filter(Boolean)).toHaveLength(5);
   await shared.store.advance(62_000);
   expect((await burst()).filter(Boolean)).toHaveLength(5);

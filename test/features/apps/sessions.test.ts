@@ -1,5 +1,8 @@
 // A session never reads a value older than one that it has read or written, even at ONE. The tests
 // cut n1 off, so that the client `behind` misses the writes of the client `ahead`.
+//
+// A session's token carries the versions that it has seen, so that another client can resume it. A
+// receipt's `needed` is the number of replicas that a read needed: 1 at ONE, and 2 at QUORUM.
 
 import { beforeAll, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
@@ -63,6 +66,8 @@ test('a key that a session no longer remembers is read once at QUORUM, and then 
 test('token fails if a write does not fit in the token, and cannot reach a majority either', async () => {
   shared.store.partition('n1');
   const session = behind.with(BRIEFLY).session();
+  // A token has at most 1,024 characters. A write that it cannot list must reach a majority
+  // instead.
   await session.put('k'.repeat(2_000), 'v', { timeoutMs: 40_000 });
   await expect(session.token()).rejects.toMatchObject({ outcome: 'none' });
 });
@@ -70,6 +75,7 @@ test('token fails if a write does not fit in the token, and cannot reach a major
 test('a session reads from a replica that is cut off only within maxStaleMs', async () => {
   await shared.kv.put('price', 'old', { consistency: 'ALL' });
   const session = behind.session({ maxStaleMs: HOUR_MS });
+  // The first read needs a majority. For `maxStaleMs` after it, one replica is enough.
   expect((await session.getEntry('price', { receipt: true }))?.receipt?.needed).toBe(2);
   shared.store.partition('n1');
   expect(await session.get('price')).toBe('old');

@@ -111,6 +111,7 @@ test('a shop loses no login, order or job while it and its cluster are restarted
     // oxlint-disable-next-line no-unmodified-loop-condition -- the restarts end it
     for (let n = 0; isOpen; n++) await visit(`user-${visitor}-${n}`);
   });
+  // Waits until four more customers have been served.
   const someMoreCustomers = (count = customers.size + 4) =>
     eventually('customers are served', () => customers.size >= count);
   const restartAll = async (): Promise<void> => {
@@ -120,6 +121,7 @@ test('a shop loses no login, order or job while it and its cluster are restarted
       await someMoreCustomers();
       node.launch();
       await cluster.ready();
+      // There are three nodes and two shops. Each shop is stopped while it is sending mail.
       const shop = shops[at];
       if (shop === undefined) continue;
       mail.refused.clear();
@@ -150,6 +152,7 @@ test('a shop loses no login, order or job while it and its cluster are restarted
     });
   }
 
+  // Only cached prices (`keyv`), orders, prices and sessions remain, and no job.
   const left = (await all(kv.scan())).map(
     ({ keyText, expiresAtMs }) => `${keyText.split('/')[0]} ${expiresAtMs ? 'expires' : 'stays'}`,
   );

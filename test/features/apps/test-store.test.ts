@@ -1,3 +1,7 @@
+// Tests `startTestStore`, the in-process cluster for the tests of applications. `shared` is one
+// with three nodes, in the zones z1 to z3. `advance` moves its clock, and `partition('n1')` cuts n1
+// off from the other nodes.
+
 import { expect, test, vi } from 'vitest';
 import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
 import { connect } from '../../../src/index.js';

@@ -22,8 +22,8 @@ async function startUnconnectedClient(
   const { kv } = await startClient(
     sim,
     name,
-    undefined,
-    undefined,
+    /* send */ undefined,
+    /* host */ undefined,
     ({ clock, timers }) => ({
       clock: { wallMs: () => clock.wallMs() + aheadMs, monotonicMs: () => clock.monotonicMs() },
       timers,
@@ -38,6 +38,7 @@ async function first<T>(items: AsyncIterable<T>): Promise<T | undefined> {
   return undefined;
 }
 
+/** Runs a worker until it gets a job, and returns the job's data. */
 async function nextJob(kv: Kv<string>): Promise<string> {
   let tell: (data: string) => void;
   const told = new Promise<string>((resolve) => (tell = resolve));
@@ -47,7 +48,7 @@ async function nextJob(kv: Kv<string>): Promise<string> {
   return told;
 }
 
-/** Each makes one kind of call, and returns whether it worked. The key `k` holds `old`. */
+/** Each makes one kind of call on `kv`, and returns whether it worked. The key `k` holds `old`. */
 const FIRST_CALLS: Record<string, (kv: Kv<string>, other: Kv<string>) => Promise<boolean>> = {
   get: async (kv) => (await kv.get('k')) === 'old',
   put: async (kv, other) => (
@@ -62,6 +63,7 @@ const FIRST_CALLS: Record<string, (kv: Kv<string>, other: Kv<string>) => Promise
   snapshot: async (kv) => (await kv.snapshot(['k']))[0]?.value === 'old',
   lock: async (kv, other) => (await kv.lock('l')).held && (await other.tryLock('l')) === undefined,
   campaign: async (kv) => (await kv.election('e').campaign('me')).resign(),
+  // `reset` is the first event of a watch.
   watch: async (kv) => (await first(kv.watch({ key: 'k' })))?.type === 'reset',
   cached: async (kv) => (await kv.cached({ key: 'k' })).get('k') === 'old',
   'queue.add': async (kv, other) => (await kv.queue('q').add('a'), (await nextJob(other)) === 'a'),
@@ -97,6 +99,7 @@ describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadM
     withSimCluster(3, {}, async (sim) => {
       const { kv: connected } = await startClient(sim, 'connected');
       for (const [name, call] of Object.entries(FIRST_CALLS)) {
+        // `other` is a connected client with a correct clock, which prepares and checks the keys.
         const other = connected.namespace(`${name}/`);
         await other.put('k', 'old');
         await sim.sleep(50);
@@ -111,6 +114,7 @@ describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadM
 test('calls before the first connection keep their order, and the values that they were given', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = (await startUnconnectedClient(sim, -300)).withCodec(json<{ n: number }>());
+    // All puts pass the same object, which changes after each of them.
     const value = { n: 0 };
     const puts = upTo(300).map((n) => kv.put(`k${n % 3}`, Object.assign(value, { n })));
     const read = kv.getMany(['k0', 'k1', 'k2']);

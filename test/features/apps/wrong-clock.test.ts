@@ -1,5 +1,7 @@
 // Tests a client whose clocks misbehave, against a simulated cluster. Its wall clock may be set to
 // any time. While its machine sleeps, its monotonic clock stops, and its wall clock may stop too.
+//
+// `sim.until` returns the virtual milliseconds that it waited. `sim.wallMs` is the true time.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
@@ -12,6 +14,7 @@ function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: 
   const start = (delayMs: number, action: () => void, repeats: boolean) => {
     let dueMs = monotonicMs() + delayMs;
     const fire = (): void => {
+      // If the monotonic clock was stopped meanwhile, the timer is early, and waits for the rest.
       const isDue = dueMs - monotonicMs() < 0.001;
       if (isDue) dueMs = monotonicMs() + delayMs;
       if (repeats || !isDue) cancel = timers.after(dueMs - monotonicMs(), fire);
@@ -43,12 +46,13 @@ async function clientWithClocks(sim: SimCluster) {
       else void sim.sleep(shift.delayMs).then(() => link.send(call));
       if (call.kind === 'commit') hooks.onCommit?.();
     },
-    undefined,
+    /* host */ undefined,
     (time) => shifted(time, shift),
   );
   await sim.sleep(20_000);
   /**
-   * Freezes the client and its monotonic clock. The wall clock stops too, unless it is `running`.
+   * Freezes the client and its monotonic clock. The wall clock stops too, unless `running` is
+   * `wall`.
    */
   const suspend = async (durationMs: number, running?: 'wall'): Promise<void> => {
     process.pause();
@@ -78,6 +82,7 @@ describe('a value lives for its time to live', () => {
         const { kv, suspend } = await clientWithClocks(sim);
         await suspend(10_000);
         await write(kv);
+        // Read 200 ms before, and 200 ms after, the end of the TTL.
         await sim.sleep(1_800);
         expect(await kv.get('k')).toBe('1');
         await sim.sleep(400);
@@ -88,6 +93,7 @@ describe('a value lives for its time to live', () => {
   test('after the wall clock was changed, even by less than nodes would refuse', () =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, shift } = await clientWithClocks(sim);
+      // The steps add up. Nodes tolerate an error of 500 ms, which the first step stays below.
       for (const stepMs of [-400, -10_000, 30_000, -19_600, -3_600_000]) {
         shift.wallMs += stepMs;
         for (const waitMs of [0, 2_100]) {
@@ -123,6 +129,8 @@ test.each([true, false])(
       await using copy = await kv.cached(listens ? { onChange: (k, v) => known.set(k, v) } : {});
       shift.wallMs += 3_600_000;
       await other.put('late', 'v', { ttlMs: 60_000 });
+      // By the wrong clock, both values have expired. The SDK then corrects its time from the
+      // cluster's.
       await sim.until(() => copy.size === 0);
       await sim.sleep(5_000);
       expect([copy.size, Object.fromEntries(copy)]).toEqual([2, { early: 'v', late: 'v' }]);
@@ -186,6 +194,8 @@ describe('after a sleep that only the wall clock shows', () => {
   test('the signal of a saga fires at once if the sleep began while its lease was being taken', () =>
     withSimCluster(3, {}, async (sim) => {
       const { kv, suspend, hooks } = await clientWithClocks(sim);
+      // The saga takes its lease in a transaction. The client sleeps just after sending it, for
+      // longer than the lease.
       const committing = new Promise<void>((resolve) => (hooks.onCommit = resolve));
       const signals: AbortSignal[] = [];
       const run = ({ signal }: { signal: AbortSignal }) => new Promise(() => signals.push(signal));
@@ -198,6 +208,8 @@ describe('after a sleep that only the wall clock shows', () => {
       await sim.sleep(1_000);
       begin(await sim.connect());
       await asleep;
+      // Only the other client has begun the step. If this client begins it after waking up, that
+      // signal must fire.
       expect(signals).toHaveLength(1);
       await sim.sleep(200);
       expect(signals.filter(({ aborted }) => !aborted)).toEqual([signals[0]]);
@@ -221,6 +233,8 @@ describe('after a sleep that only the wall clock shows', () => {
 
   describe.each(Object.entries(WORK))('the signal of a %s', (_, begin) => {
     test.each([
+      // After the name: whether another client takes over, the delay of all calls, and the time
+      // limit in ms.
       ['fires at once if another client has taken over', true, 0, 200],
       ['fires soon if no node responds', false, 60_000, 1_300],
     ])('%s', (__, hasRival, delayMs, withinMs) =>
@@ -256,6 +270,7 @@ test.each([0, 1_000])(
       expect(await other.namespace('app/').deletePrefix('')).toBe(1);
       // A holder starts to watch its key only after 200 ms.
       expect(await sim.until(() => lock.signal.aborted)).toBeLessThan(afterMs > 0 ? 50 : 300);
+      // The holder's watch of its key must end too.
       await sim.until(() => sim.feeders.length === 0);
     }),
 );

@@ -1,3 +1,8 @@
+// `planAccessRestore` merges the roles and revocations of a backup (`saved`) into those of the
+// cluster (`current`). A revocation rejects a name's certificates from before its time.
+// `issuedAtMs` has the start of each certificate that must stay valid, so a revocation after that
+// start is skipped.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { planAccessRestore } from '../../../cli/commands/backup/access-plan.js';

@@ -1,3 +1,6 @@
+// `resultOf` returns a command's JSON output. Its `access` says what became of the roles and
+// revocations, and `hasAccess` says whether a backup contains them.
+
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -15,11 +18,13 @@ import { askAs } from '../../support/unary-calls.js';
 // Putting a key shows an identity's rights: `ok`, FORBIDDEN, UNAUTHENTICATED if it is revoked, or
 // UNAVAILABLE if the node does not know its role.
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
+// A small drift shortens the wait for each snapshot.
 const FLAGS = { 'max-drift-ms': 200 };
 const roles = { orders: { read: [], write: ['orders/'] } };
 const anHourAgo = new Date(Date.now() - 3_600_000).toISOString();
 let cluster: InProcessCluster;
 let folder: string;
+/** The result of the first backup of all keys, which has the role but no revocation. */
 let first: Record<string, unknown>;
 
 beforeAll(async () => {
@@ -27,6 +32,7 @@ beforeAll(async () => {
   folder = join(cluster.folder, 'backups');
   for (const role of ['reader', 'writer', 'admin', 'orders'])
     cluster.write(role, await cluster.ca.identity(role, role));
+  // An admin whose certificate the tests revoke.
   cluster.write('former', await cluster.ca.identity('admin', 'former'));
   await setAccess(cluster, { roles });
   await putAs('orders');
@@ -125,6 +131,10 @@ test('a restore keeps an existing role, does not lock itself out, and reports bo
   expect([await putAs('orders'), await putAs('former')]).toEqual(['FORBIDDEN', 'ok']);
 });
 
+/**
+ * Pipes the first backup into a restore whose TMPDIR does not exist, and whose data volume is
+ * `data`.
+ */
 const restoreWith = (data: string) =>
   startKvctl(['restore', '-', ...flagsOf('admin')], {
     script: `cat '${String(first['file'])}' | TMPDIR='${folder}/absent' QUORATE_DATA='${data}' "$@"`,
@@ -145,6 +155,7 @@ test('a backup of an earlier release is restored with a warning', async () => {
 });
 
 test('a restore does not revoke the certificate that a node uses', async () => {
+  // With a certificate that is newer than the revocation of n1, the revocation is restored.
   const aMinuteAgo = Date.now() - 60_000;
   cluster.write('n1', await cluster.ca.identity('node', 'n1', { notBeforeMs: aMinuteAgo }));
   await loseCluster();
@@ -152,6 +163,7 @@ test('a restore does not revoke the certificate that a node uses', async () => {
   await resultOf(startAs('reader', 'backup', `${folder}-node`));
   await loseCluster();
   expect(await restoreAs('admin', `${folder}-node`)).toMatchObject({ access: 'restored' });
+  // By default a certificate is older than the revocation, which must then be skipped.
   cluster.write('n1', await cluster.ca.identity('node', 'n1'));
   await loseCluster();
   expect(await restoreAs('admin', `${folder}-node`)).toMatchObject({ access: 'partial' });

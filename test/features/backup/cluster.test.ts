@@ -1,5 +1,9 @@
 // Tests snapshots, backups and restores on a simulated cluster, with the code that kvctl runs. Some
 // tests pass a `Defect` only as a hook, to observe or alter the nodes' calls and stores.
+//
+// `holdSnapshotVia(kv, retryForMs)` makes the replicas hold a new snapshot. `SimBackups.take` adds
+// a backup to `backups.chain`, which `restoreInto` restores. A snapshot's time is 1.5 s after its
+// request. `\u00ffquorate/` is the prefix of reserved keys.
 
 import { expect, test } from 'vitest';
 import { backUpToPipe } from '../../../cli/commands/backup/backup-run.js';
@@ -27,6 +31,7 @@ import {
 } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 
+const RETRY_FOR_MS = 5_000;
 const close = async (): Promise<void> => {};
 
 /** Stores the keys k100, k101 and so on, each with the value "old". */
@@ -36,7 +41,7 @@ function putKeys(kv: Kv<string>, count: number): Promise<unknown> {
 
 /** Returns `key=value` for each key of the snapshot. */
 async function readSnapshot(snapshot: Snapshot): Promise<string[]> {
-  const pages = await collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0));
+  const pages = await collect(snapshot.scan(NO_BYTES, NO_BYTES, /* valuesAfterMs */ () => 0));
   return pages
     .flat()
     .map(({ keyText, value = NO_BYTES }) => `${keyText}=${Buffer.from(value).toString()}`);
@@ -52,13 +57,13 @@ test('a snapshot of five nodes is unchanged by later writes, expiry, tombstone G
     await kv.put('expires-before', 'v', { ttlMs: 1_000 });
     await kv.put('expires-after', 'v', { ttlMs: 2_000 });
     await sim.store(['n1', 'n2', 'n3', 'n4', 'n5'], '\u00ffquorate/probe/n1', 'reserved');
-    const snapshot = await holdSnapshotVia(kv, 5_000);
+    const snapshot = await holdSnapshotVia(kv, RETRY_FOR_MS);
     const then = await readSnapshot(snapshot);
     expect([then.length, ...then.slice(0, 2)]).toEqual([41, 'expires-after=v', 'k100=old']);
     await Promise.all([kv.delete('k100'), kv.put('k101', 'new'), kv.put('later', 'v')]);
     // Long enough for the replicas to drop the tombstone.
     await sim.sleep(200_000);
-    sim.machine('n2').crash(false);
+    sim.machine('n2').crash(/* power failure */ false);
     expect(await readSnapshot(snapshot)).toEqual(then);
   }));
 
@@ -97,20 +102,21 @@ test('a replica holds at most four snapshots, each until it is released or its c
 
 test('a quarantined node holds no snapshot, and a minority can neither serve nor take one', () =>
   onQuietCluster({}, async (sim, kv) => {
+    // Host 2 is n3. Nodes tolerate a clock error of 500 ms.
     sim.world.clockOf(2).setSkew(1_200);
     await sim.until(() => sim.node('n3').clockWatch.quarantined());
-    const snapshot = await holdSnapshotVia(kv, 5_000);
+    const snapshot = await holdSnapshotVia(kv, RETRY_FOR_MS);
     expect(snapshot.holders).toEqual(['n1', 'n2']);
-    sim.machine('n2').crash(false);
+    sim.machine('n2').crash(/* power failure */ false);
     await sim.sleep(100);
     await expect(readSnapshot(snapshot)).rejects.toMatchObject({ code: 'STALE' });
-    sim.machine('n3').crash(false);
-    await expect(holdSnapshotVia(kv, 5_000)).rejects.toMatchObject({ code: 'NO_QUORUM' });
+    sim.machine('n3').crash(/* power failure */ false);
+    await expect(holdSnapshotVia(kv, RETRY_FOR_MS)).rejects.toMatchObject({ code: 'NO_QUORUM' });
   }));
 
 test('the scans of a snapshot call a failing coordinator only once, and then use the others', () =>
   onQuietCluster({}, async (_, kv) => {
-    const snapshot = await holdSnapshotVia(kv, 5_000);
+    const snapshot = await holdSnapshotVia(kv, RETRY_FOR_MS);
     const failed: string[] = [];
     const [, ...broken] = connectionOf(kv).map.nodes;
     for (const { link, name } of broken) {
@@ -170,6 +176,7 @@ test('a replica sends only one large value per page of a snapshot, so that it re
 test.each([1, 2])(
   'a record that is damaged on %i of 3 replicas is never just left out: a scan returns it or fails',
   (count) => {
+    // On `count` replicas, every view of the store returns only this record of zeros.
     const entry = [recordKey(Buffer.from('k100')), Buffer.alloc(30)] as const;
     const cursor = (_: unknown, left = [entry]) => ({ next: async () => left.splice(0), close });
     // The damage begins only after startup, because a starting node also reads through a view.
@@ -193,6 +200,8 @@ test.each([1, 2])(
 );
 
 test('the store views of the key index and of a snapshot end at VIEW_END, so that reads skip deleted stages', () => {
+  // `VIEW_END` is the store key after all records. Each node takes a view at startup, for its key
+  // index.
   const ends = new Set<Uint8Array | undefined>();
   const defect: Defect = {
     name: 'observed views',
@@ -221,7 +230,7 @@ test('after a restart of all nodes a backup resumes, and saves every key as of t
       async onKeys(keys) {
         if (keys < 50 || restarts++ > 0) return;
         await Promise.all([kv.put('k100', 'new'), kv.delete('k101')]);
-        for (const node of sim.world.nodes) node.crash(false);
+        for (const node of sim.world.nodes) node.crash(/* power failure */ false);
         for (const node of sim.world.nodes) node.start();
         await sim.sleep(10_000);
       },
@@ -232,7 +241,9 @@ test('after a restart of all nodes a backup resumes, and saves every key as of t
       expect.stringMatching(/-full\.jsonl\.gz$/),
       expect.stringMatching(/^latest-/),
     ]);
+    // The backup equals the cluster, in which 69 of the 70 keys are left.
     expect(await restoreInto(kv, backups.chain)).toMatchObject({ unchanged: 69, written: 0 });
+    // The next, incremental backup fetches and saves only the changed key.
     backups.fetched = 0;
     await kv.put('k150', 'new');
     await backups.take(kv);
@@ -247,6 +258,8 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     await backups.take(kv, { origin: { cluster: 'c', identity: '', prefix: 'u/' } });
     const { chain } = backups;
     await Promise.all([kv.delete('u/a'), kv.put('u/b', 'new'), kv.put('u/d', 'new')]);
+    // u/b and u/d now differ from the backup. `selectPrefix(chain, from, to)` restores `from` under
+    // `to`.
     await expect(restoreInto(kv, chain)).rejects.toThrow(
       'has 2 keys that the backup does not contain',
     );
@@ -259,6 +272,7 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     ).rejects.toThrow('has no key under "u/typo"');
     expect(() => selectPrefix(chain, 'z')).toThrow('only keys that begin with "u/"');
     expect(await contentsOf(kv)).toEqual({ 'u/b': 'new', 'u/c': '3', 'u/d': 'new', z: 'outside' });
+    // u/a is written, u/c is unchanged, u/b and u/d are kept, and u/brief has expired.
     expect(await restoreInto(kv, chain, { onConflict: 'keep' })).toEqual({
       written: 1,
       deleted: 0,
@@ -314,6 +328,7 @@ test('a restore that has no key to put deletes none', () =>
       'expired',
     );
     expect(await contentsOf(kv)).toEqual({ 'session/2': 'v' });
+    // If there is nothing to delete either, the restore succeeds.
     await kv.delete('session/2');
     for (const chain of [empty, backups.chain])
       expect(await restoreInto(kv, chain, { onConflict: 'replace' })).toMatchObject({ written: 0 });
@@ -420,8 +435,9 @@ test('a restore waits out a lost quorum, overwrites a delete whose version is in
     await kv.delete('k100');
     const cached = await other.cached();
     const down = sim.world.nodes.slice(1);
-    for (const node of down) node.crash(false);
+    for (const node of down) node.crash(/* power failure */ false);
     const restoring = restoreInto(kv, backups.chain);
+    // The outage lasts longer than a request may take, so the restore must retry.
     await sim.sleep(8_000);
     for (const node of down) node.start();
     expect(await restoring).toMatchObject({ written: 1 });

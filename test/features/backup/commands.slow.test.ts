@@ -1,5 +1,8 @@
 // Runs `kvctl backup` and `kvctl restore` as processes against one node with TLS. The node's small
 // `max-drift-ms` shortens the wait for each snapshot.
+//
+// `resultOf` requires the exit code 0, and returns the JSON output. Other exit codes: 1 for a
+// failure, 2 for wrong usage, 4 for a conflict with existing keys, and 7 for a missing right.
 
 import { execFileSync } from 'node:child_process';
 import {
@@ -116,6 +119,7 @@ test('a backup of format 1 is listed, printed and restored', async () => {
   const entries = await collect(kv.namespace('old/').withCodec(bytesCodec).scan());
   // Whether the session has expired depends on the clock of this machine.
   const lasting = entries.filter(({ expiresAtMs }) => expiresAtMs === undefined);
+  // The keys of the stored chain, with bytes shown as Latin-1 text.
   expect(lasting.map(({ key, value }) => [toLatin1(key), toLatin1(value)])).toEqual([
     ['changed', 'second'],
     ['empty', ''],
@@ -144,6 +148,7 @@ test('a backup into a folder that is in use is refused, and a killed backup leav
   execFileSync('mkfifo', [pipe]);
   const first = startAs('reader', 'backup', folder);
   onTestFinished(() => void first.child.kill('SIGKILL'));
+  // This returns once the first backup has opened the FIFO, and so has the lock.
   const writer = await open(pipe, 'w');
   onTestFinished(() => writer.close());
   rmSync(pipe);
@@ -160,6 +165,7 @@ test('a backup into a folder that is in use is refused, and a killed backup leav
 
 test('a folder that cannot be locked still gets its backup, with a warning', async () => {
   const folder = join(cluster.folder, 'no-locks');
+  // A folder in the place of the lock file makes locking fail.
   mkdirSync(join(folder, '.lock'), { recursive: true });
   expect(await startAs('reader', 'backup', folder).ended).toMatchObject({
     code: 0,

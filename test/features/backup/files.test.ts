@@ -35,6 +35,7 @@ async function backUpStates(
   states: State[],
   {
     folder = new MemoryFolder(),
+    // A new chain begins after this many files.
     fullEvery = 9,
     identity = 'a',
     fromMs = START_MS,
@@ -52,7 +53,13 @@ async function backUpStates(
           key: latin1ToKey(keyText),
           keyText,
           value,
-          version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: hashKey(value, false) },
+          // The version depends only on the value, so an unchanged value has an unchanged version.
+          version: {
+            wallMs: 1,
+            logical: 0,
+            writerHi: 0,
+            writerLo: hashKey(value, /* keyGroups */ false),
+          },
         };
       });
     await backUp({
@@ -69,6 +76,7 @@ async function backUpStates(
         holders: [],
         async release() {},
         async *scan(_gte, _lt, valuesAfterMs) {
+          // As in a real snapshot, an incremental backup first gets the keys without their values.
           yield valuesAfterMs() === 0
             ? entries
             : entries.map((entry) => ({ ...entry, value: undefined }));
@@ -153,6 +161,7 @@ test('a resumed backup is correct even if its partial file is truncated or chang
     const folder = new MemoryFolder();
     folder.files.set(`${name}.1.part`, bytes);
     expect(await readState(await backUpStates([state], { folder }))).toEqual(state);
+    // The backup and the marker that names the latest backup, but no partial file.
     expect(folder.files.size).toBe(2);
   }
 });
@@ -192,8 +201,9 @@ test.each(['missing', 'truncated'])(
     await backUpStates([{ c: '1' }], { folder, fromMs: START_MS + 9_000 });
     expect(await readState(folder)).toEqual({ c: '1' });
     const notes: string[] = [];
-    await removeOldChains(folder, 2, (line) => notes.push(line));
+    await removeOldChains(folder, /* keep */ 2, (line) => notes.push(line));
     expect(notes).toEqual([expect.stringContaining(name)]);
+    // The second chain is still there, because the damaged one did not count.
     expect(await readState(folder, START_MS + 5_000)).toEqual({ a: '7' });
   },
 );
@@ -237,9 +247,11 @@ test('removing old chains leaves whole chains at every step, and other files alo
     folder.files.delete(name);
     lengths.push((await openAllChains(folder)).chains.map(({ length }) => length).join());
   };
-  expect(await removeOldChains(folder, 4)).toEqual([]);
-  await removeOldChains(folder, 2);
+  expect(await removeOldChains(folder, /* keep */ 4)).toEqual([]);
+  await removeOldChains(folder, /* keep */ 2);
+  // The lengths of the chains after each removal. They were 3, 3 and 1.
   expect(lengths).toEqual(['2,3,1', '1,3,1', '3,1']);
+  // Four backups, the notes, and the marker that names the latest backup.
   expect(folder.files.size).toBe(6);
 });
 
@@ -250,7 +262,8 @@ test('progress is reported while a new file and the chains to keep are verified'
   const folder = await backUpStates([state, state, state], { fullEvery: 1, onChecked });
   expect(counts[0]).toBeLessThan(20);
   expect(counts.at(-1)).toBe(20);
-  await removeOldChains(folder, 2, undefined, onChecked);
+  await removeOldChains(folder, /* keep */ 2, undefined, onChecked);
+  // Two chains are kept, with 20 keys each.
   expect(counts.at(-1)).toBe(40);
 });
 
@@ -264,6 +277,8 @@ async function chainsWithout(...positions: number[]): Promise<[MemoryFolder, str
 }
 
 test.each([
+  // `expired` files are deleted. `orphans` are the remaining incremental files whose chain has lost
+  // its start.
   { expired: [0], orphans: [1, 2], chains: 2 },
   { expired: [0, 1], orphans: [2], chains: 2 },
   { expired: [0, 1, 2, 3], orphans: [4, 5], chains: 1 },
@@ -328,6 +343,8 @@ test('restoring a key or prefix that a snapshot lacks fails, and names the newes
         (lines) => lines.flat().map(({ latin1Key }) => latin1Key),
         (error: CommandFailure) => /--at (.*)/.exec(error.advice)?.[1] ?? 'nowhere',
       );
+      // A failure's advice names the time to pass to `--at`. `nowhere` stands for advice without
+      // one.
       const newest = wanted.findLastIndex(({ length }) => length > 0);
       const snapshotTime =
         newest === -1 ? 'nowhere' : new Date(START_MS + newest * 1_000).toISOString();

@@ -4,6 +4,10 @@
 //
 // A *late record* has a version up to the snapshot time, but arrives after the replica has taken
 // its view of the store. See src/replica/snapshots/README.md.
+//
+// The laws: a snapshot has every write up to its time (`snapshot-complete`), no later write
+// (`snapshot-not-later`), and no write without those that preceded it (`snapshot-causal`). A chain
+// of files equals its snapshot (`backup-chain`), and a restore reproduces it (`restore-equal`).
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -29,7 +33,8 @@ type Scanned = Entry<Uint8Array | undefined>;
 
 /**
  * Takes two backups, amid every kind of write that they could get wrong. Returns the history of the
- * writes. The simulated clients are named for their clocks: `ahead` and `behind`.
+ * writes. The simulated clients are named for their clocks: `ahead` and `behind`. Each key is
+ * named for what happens to it. `onHeld` runs once the replicas hold a backup's snapshot.
  */
 async function runScenario(
   sim: SimCluster,
@@ -72,6 +77,7 @@ async function runScenario(
   };
   for (const key of ['deleted', 'overwritten', 'very-late']) await put('setup', key);
   for (const { id } of nodes) {
+    // One key that this node has missed, so that no single replica has all keys.
     const others = nodes.map((node) => node.id).filter((other) => other !== id);
     record('setup', `not-on-${id}`, 'v', versionOf(await sim.store(others, `not-on-${id}`, 'v')));
   }
@@ -89,6 +95,8 @@ async function runScenario(
   await put('behind', 'effect', snapshotMs - 40);
   await first;
 
+  // This write arrives after the first backup, but with an earlier version. The second backup must
+  // save it.
   await put('retrying', 'very-late', snapshotMs - 10);
   record('ahead', 'deleted', undefined, (await kv.delete('deleted')).version);
   let holds = 0;

@@ -12,10 +12,12 @@ test('a backup resumes after a member was removed halfway through it', () =>
     let change: Promise<void> | undefined;
     await backups.take(kv, {
       note: (line) => void notes.push(line),
+      // Called with the number of keys saved so far. The backup waits here for the removal.
       async onKeys(keys) {
         if (keys > 20) await (change ??= sim.change({ kind: 'remove', id: 'n4', absent: [] }));
       },
     });
     expect(notes.join()).toContain('resuming from');
+    // A restore finds nothing to change, so the backup has all keys.
     expect(await restoreInto(kv, backups.chain)).toMatchObject({ unchanged: 40, written: 0 });
   }));

@@ -1,6 +1,10 @@
 // A revocation names a certificate's holder, but not its CA. These tests restore one backup, which
 // revokes `app` and `n3`, into clusters with various CAs. The revocations must apply exactly where
 // the revoked certificates would be accepted, and must not lock out a member.
+//
+// A restore reports each revocation as `added`, `skipped` (it would lock out a member) or `foreign`
+// (it is for another CA). Its `access` is `partial` if it skipped any. The backed-up cluster uses
+// the CA `production`, an intermediate below `root`. `connectAs` returns `ok` or the error code.
 
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -83,6 +87,7 @@ test('the advice that a writer gets restores the roles, and no revocation of ano
   await using cluster = await startCluster(1, await TestCa.create());
   const { stderr } = await kvctl(['restore', backups], optionsOf(cluster, 'app'));
   const [advice = ''] = /kvctl restore BACKUP .*/.exec(stderr) ?? [];
+  // In the script, "$@" is the kvctl under test.
   const script = advice
     .replaceAll('kvctl', '"$@"')
     .replace('BACKUP', backups)
@@ -97,7 +102,10 @@ test('the advice that a writer gets restores the roles, and no revocation of ano
 
 test.each<[string, () => Promise<[ca: TestCa, alsoTrusts?: TestCa]>]>([
   ['the same CA', async () => [production]],
-  ['a renewed root', async () => [await TestCa.ofCompany(undefined, undefined, root)]],
+  [
+    'a renewed root',
+    async () => [await TestCa.ofCompany(undefined, undefined, /* renewed */ root)],
+  ],
   ['another intermediate of the same root', async () => [await TestCa.ofCompany(root)]],
   ['a new CA that is replacing the old one', async () => [await TestCa.create(), root]],
 ])('a cluster with %s refuses the revoked certificate', async (_, createCa) => {

@@ -1,3 +1,6 @@
+// Tests how a backup limits its load on the cluster. `BackupThrottle` polls each node's count of
+// requests once a second.
+
 import { expect, test } from 'vitest';
 import { BackupThrottle, type PolledNode } from '../../../cli/commands/backup/backup-throttle.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -26,6 +29,7 @@ test('a backup pauses for as long as it has worked, unless all nodes are known t
     /** Returns the pause after 50 ms of work, once the throttle has polled this second node. */
     const measurePause = async (node: PolledNode): Promise<number> => {
       other = node;
+      // Long enough for two polls.
       await sim.sleep(2_500);
       await throttle.pauseIfBusy();
       await sim.sleep(50);
@@ -57,7 +61,7 @@ test.each([true, false])(
       const snapshot = await holdSnapshot(connectionOf(kv), options);
       const keys: string[] = [];
       const read = async (): Promise<void> => {
-        for await (const page of snapshot.scan(NO_BYTES, NO_BYTES, () => 0)) {
+        for await (const page of snapshot.scan(NO_BYTES, NO_BYTES, /* valuesAfterMs */ () => 0)) {
           keys.push(...page.map(({ keyText }) => keyText));
           await sim.sleep(100);
           // After the release, only a page that was fetched in advance can still be read.

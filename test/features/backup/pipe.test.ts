@@ -24,25 +24,32 @@ beforeAll(() =>
     await kv.putMany(Array.from({ length: 27 }, (_, i) => [`k${i}`, value] as const));
     let restarts = 0;
     const onKeys = async (keys: number): Promise<void> => {
+      // Restart in the middle of each of the first two attempts, which pass this range once.
       if (keys < 10 || keys > 14 || restarts++ > 1) return;
       await kv.delete(`k${restarts}`);
-      for (const node of sim.world.nodes) node.crash(false);
+      for (const node of sim.world.nodes) node.crash(/* power failure */ false);
       for (const node of sim.world.nodes) node.start();
       await sim.sleep(10_000);
     };
     const origin = { cluster: 'c', identity: '', prefix: '' };
     await backUpToPipe(
-      { origin, onKeys, note() {}, takeSnapshot: () => holdSnapshotVia(kv, 5_000) },
+      {
+        origin,
+        onKeys,
+        note() {},
+        takeSnapshot: () => holdSnapshotVia(kv, /* retryForMs */ 5_000),
+      },
       (piece) => void (sent += Buffer.from(piece).toString()),
     );
     contents = await contentsOf(kv);
   }),
 );
 
+/** Returns the keys and values of the backup in these bytes. */
 async function read(bytes: string | Buffer): Promise<object> {
   const found: Record<string, unknown> = {};
   writeFileSync(join(folder, 'backup'), bytes);
-  await withSingleFile(join(folder, 'backup'), true, async (file) => {
+  await withSingleFile(join(folder, 'backup'), /* isFile */ true, async (file) => {
     for (const { latin1Key, value } of (await collect(readChain([file]))).flat())
       found[latin1Key] = value;
   });

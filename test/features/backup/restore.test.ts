@@ -1,3 +1,7 @@
+// Tests the steps of a restore on one simulated node. A restore counts each key as `written`,
+// `deleted`, `unchanged`, `kept` (the cluster's differing key stays) or `expired`. If it fails, its
+// outcome is `none` if it has certainly changed nothing, and otherwise `unknown`.
+
 import { expect, test, vi } from 'vitest';
 import {
   previewRestore,
@@ -77,6 +81,7 @@ test('a preview lists a key that differs only in its expiry, and changes nothing
     expect(changes.flat().map((change) => Object.values(change))).toEqual(
       ['create', 'overwrite', 'delete'].map((kind) => expect.arrayContaining([kind])),
     );
+    // Progress counts the two keys of the backup.
     expect(onKeys).toHaveBeenLastCalledWith(2);
     expect(await contentsOf(kv)).toEqual({ b: 'old', c: 'new' });
   }));
@@ -84,6 +89,8 @@ test('a preview lists a key that differs only in its expiry, and changes nothing
 test('keys and values that the cluster would refuse are found before the first write', () =>
   withBackup(async (job, kv) => {
     const cluster = kv.cluster();
+    // Checks a restore of the key `a`, whose value has 3 bytes, under the name `to`. Returns the
+    // number of keys.
     const check = (to: string, maxValueBytes = 3) => {
       job.kv.cluster = () => ({
         ...cluster,
@@ -103,6 +110,7 @@ test('a scan that keeps failing is resumed for as long as it makes progress', ()
     await kv.putMany(['c', 'd', 'e'].map((key) => [key, '']));
     const scan = job.kv.scan.bind(job.kv);
     Object.assign(job.kv, {
+      // Each scan yields one key, and then fails.
       async *scan(range: { gte: Uint8Array }) {
         const [first] = await collect(scan(range));
         if (first === undefined) return;
@@ -114,6 +122,7 @@ test('a scan that keeps failing is resumed for as long as it makes progress', ()
   }));
 
 test.each([
+  // A batch ends at 256 keys or at 1 MiB.
   { length: 300, bytes: 0, batchKeys: 256 },
   { length: 3, bytes: 512 * 1024, batchKeys: 2 },
 ])(

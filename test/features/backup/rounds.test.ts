@@ -16,6 +16,7 @@ import { holdSnapshotVia, onQuietCluster } from './quiet-cluster.js';
 
 const key = Buffer.from('k');
 const ALL = ['n1', 'n2', 'n3'];
+/** Both changes result in the value 1: the put replaces 0, and the addition finds no key. */
 const PUT: LinearChange = { kind: 'write', next: { value: Buffer.from('1') } };
 const ADD: LinearChange = { kind: 'add', delta: 1 };
 
@@ -27,13 +28,14 @@ async function storeRound(sim: SimCluster, on: string[], change: LinearChange, f
   const nowMs = sim.wallMs;
   const id = { wallMs: nowMs, logical: 0, writerHi: 0, writerLo: on.length };
   const prepared = { record: found, horizon: ZERO_VERSION, nowMs, maxAcceptedWallMs: nowMs + 500 };
+  // `decide` computes the record that a round proposes.
   const { record } = decide(
     { key, id, change },
     { ...prepared, ballot: { ...id, logical: 1 } },
   ) as Proposal;
   const call = {
     key,
-    keyHash: hashKey(key, false),
+    keyHash: hashKey(key, /* keyGroups */ false),
     record,
     horizon: NO_BYTES,
     traceparent: NO_BYTES,
@@ -45,7 +47,7 @@ async function storeRound(sim: SimCluster, on: string[], change: LinearChange, f
       deadlineMs: sim.deadlineOn(node),
     } as const;
     await new Promise((resolve) =>
-      sim.node(node).replica.apply({ ...call, ...terms, onApplied: resolve }, 0),
+      sim.node(node).replica.apply({ ...call, ...terms, onApplied: resolve }, /* slot */ 0),
     );
   }
   return record;
@@ -57,24 +59,24 @@ test.each([
   ['put', 2, PUT],
 ] as const)(
   'a snapshot includes the %s that reached %i of 3 replicas before the snapshot time, or else fails',
-  (_, count, change) =>
+  (_, replicasReached, change) =>
     onQuietCluster({}, async (sim, kv) => {
       const old = change === PUT ? await sim.store(ALL, 'k', '0') : undefined;
-      const holding = holdSnapshotVia(kv, 5_000);
+      const holding = holdSnapshotVia(kv, /* retryForMs */ 5_000);
       // The snapshot time is 1,500 ms ahead. The first round runs just before it, and the second
       // just after it.
       await sim.sleep(1_400);
-      const begun = await storeRound(sim, ALL.slice(0, count), change, old);
+      const begun = await storeRound(sim, ALL.slice(0, replicasReached), change, old);
       await sim.sleep(200);
       await storeRound(sim, ALL, ADD, begun);
       const snapshot = await holding;
       // Without the only replica that has the first record, the scan must fail.
-      if (count === 1) sim.machine('n1').crash(false);
-      const reading = collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0));
+      if (replicasReached === 1) sim.machine('n1').crash(/* power failure */ false);
+      const reading = collect(snapshot.scan(NO_BYTES, NO_BYTES, /* valuesAfterMs */ () => 0));
       const found = await reading.then(
         (pages) => Buffer.from(pages.flat()[0]?.value ?? NO_BYTES).toString(),
         String,
       );
-      expect(found).toMatch(count === 1 ? /has missed a change/ : /^1$/);
+      expect(found).toMatch(replicasReached === 1 ? /has missed a change/ : /^1$/);
     }),
 );

@@ -17,7 +17,7 @@ import { onQuietCluster } from './quiet-cluster.js';
 const OPTIONS = { timeoutMs: 30_000, retryForMs: 60_000, pageSize: 2 };
 const KEYS = ['a', 'b', 'c', 'd', 'e'];
 /** How long after a request the snapshot time is, and how long after that the snapshot closes. */
-const MARGIN_MS = snapshotMarginMs(500);
+const MARGIN_MS = snapshotMarginMs(/* maxDriftMs */ 500);
 
 type Fault = keyof typeof SILENCES;
 
@@ -45,6 +45,7 @@ function injectFault({ world }: SimCluster, fault: Fault, host: number): void {
   SILENCES[fault](world, world.nodes[host % 3] as (typeof world.nodes)[number]);
 }
 
+/** Returns the result of the work, and the virtual milliseconds that it took. */
 async function timed<T>({ world }: SimCluster, work: Promise<T>): Promise<[T, number]> {
   const beganMs = world.kernel.nowMs;
   return [await work, world.kernel.nowMs - beganMs];
@@ -57,7 +58,7 @@ function incrementAllKeys(kv: Kv<string>): Promise<unknown> {
 /** Every transaction changes all keys, so they must have one value. */
 async function expectEqualValues(snapshot: Snapshot): Promise<void> {
   const values: string[] = [];
-  for await (const page of snapshot.scan(NO_BYTES, NO_BYTES, () => 0))
+  for await (const page of snapshot.scan(NO_BYTES, NO_BYTES, /* valuesAfterMs */ () => 0))
     values.push(...page.map(({ value = NO_BYTES }) => Buffer.from(value).toString()));
   expect(values).toEqual(KEYS.map(() => values[0]));
 }
@@ -115,11 +116,13 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
 test('a snapshot is released through another node if the first coordinator freezes', () =>
   onQuietCluster({}, async (sim) => {
     const backup = await connectBackup(sim, (step, host) => {
+      // `let-go` is the step that releases a snapshot.
       if (step === 'let-go') injectFault(sim, 'frozen', host);
     });
     await (await holdSnapshot(backup, OPTIONS)).release();
     await sim.sleep(10);
     const counts = sim.world.nodes.map(({ node }) => node?.replica.snapshots.count);
+    // Only the frozen node still holds the snapshot.
     expect(counts.filter((count) => count === 0)).toHaveLength(2);
   }));
 
@@ -132,6 +135,7 @@ test('snapshots whose caller has given up do not use up the limit of four per re
       caller.abort(new Error('given up'));
       await expect(holding).rejects.toThrow('given up');
     }
+    // Longer than the two margins that a snapshot takes.
     await sim.sleep(3 * MARGIN_MS);
     expect(sim.world.nodes.map(({ node }) => node?.replica.snapshots.count)).toEqual([0, 0, 0]);
   }));
@@ -143,6 +147,8 @@ test('a snapshot is released if its caller gives up while the response is on its
     const kept = await holdSnapshot(connectionOf(kv), OPTIONS);
     const caller = new AbortController();
     const holding = holdSnapshot(connectionOf(kv), { ...OPTIONS, signal: caller.signal });
+    // Just before the snapshot closes, delay all messages to the client, whose host follows the
+    // nodes.
     await sim.sleep(2 * MARGIN_MS - 20);
     for (const { host } of nodes) network.delay(host, shape.nodes, 200);
     await sim.sleep(100);
@@ -161,7 +167,11 @@ test('two snapshots that are requested in the same millisecond can both be read'
     const holding = [0, 1].map(() => holdSnapshot(connectionOf(kv), OPTIONS));
     for (const snapshot of await Promise.all(holding)) {
       const keys: string[] = [];
-      for await (const page of snapshot.scan(Buffer.from('key'), Buffer.from('kez'), () => 0))
+      for await (const page of snapshot.scan(
+        Buffer.from('key'),
+        Buffer.from('kez'),
+        /* valuesAfterMs */ () => 0,
+      ))
         keys.push(...page.map(({ keyText }) => keyText));
       expect(keys).toEqual(['key']);
     }

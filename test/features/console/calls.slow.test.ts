@@ -1,5 +1,9 @@
 // Makes the calls of the web console's page against a real console and three nodes. The tests in
 // the last block run while n3 is cut off, and build on each other.
+//
+// `ui.call(name, input)` makes one call. A write names the value that the user has `seen`, and is
+// refused if the key has changed since. `via` is the coordinator, where an empty string lets the
+// console choose.
 
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
@@ -124,7 +128,8 @@ test('the pages of a prefix continue past a long run of deleted keys', async () 
   ]);
   await Promise.all(gone.map((key) => kv.delete(key)));
   const poller = new ClusterPoller(cluster.settings);
-  const page = (from = '') => listKeys(poller, { prefix: 'gone/', from, via: '' }, 1);
+  const page = (from = '') =>
+    listKeys(poller, { prefix: 'gone/', from, via: '' }, /* maxScans */ 1);
   const pages = [await page()];
   for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
   expect(pages.length).toBeGreaterThan(1);
@@ -134,6 +139,8 @@ test('the pages of a prefix continue past a long run of deleted keys', async () 
 test('saving a value keeps its expiry time, unless the user enters a new one', async () => {
   const key = 'brief';
   const readStored = () => ui.call('value', { key, node: 'n1' });
+  // Saves with `ttl` as the user's input, and returns the stored expiry. `expiresAtMs` overrides
+  // the expiry that was seen.
   const save = async (ttl: string, expiresAtMs?: number) => {
     const { base64, ...seen } = await readStored();
     const was = { ...seen, ...(expiresAtMs && { expiresAtMs }) };
@@ -166,7 +173,7 @@ test('a second read of the log continues after the last cached line, and repeats
     second.length,
   );
   const { events } = await withNode(cluster.endpoints[0] ?? '', cluster.settings, (node) =>
-    node.events(1),
+    node.events(/* after sequence */ 1),
   );
   expect(events[0]?.sequence).toBe(2);
 });
@@ -207,6 +214,8 @@ test('bench --staleness finds no stale read where the levels overlap, and leaves
   });
   expect(code).toBe(0);
   const { pairs } = JSON.parse(stdout) as StalenessResult;
+  // A pair of levels overlaps if each read must reach a replica of each write. `after` has the
+  // reads at each delay.
   const mayBeStale = pairs.filter(({ overlaps }) => !overlaps);
   expect(mayBeStale.map(({ write, read }) => `${write} ${read}`)).toEqual([
     'ONE ONE',
@@ -220,6 +229,7 @@ test('bench --staleness finds no stale read where the levels overlap, and leaves
   expect(await kv.scan({ prefix: 'p/' })[Symbol.asyncIterator]().next()).toMatchObject({
     done: true,
   });
+  // --staleness takes no --rate.
   expect(await kvctl('bench --staleness --rate 5', { endpoints: cluster.endpoints })).toMatchObject(
     {
       code: 2,
@@ -262,7 +272,7 @@ describe('while n3 is cut off', () => {
         why: 'The highest version wins: the value on n3.',
         copies: [{ wins: false }, { wins: false }, { wins: true, node: 'n3' }],
       });
-    const partition = partitionOf(hashKey(Buffer.from('split'), false));
+    const partition = partitionOf(hashKey(Buffer.from('split'), /* keyGroups */ false));
     await expect
       .poll(async () => (await ui.call('cluster', {})).partitions[partition], PATIENT)
       .toMatchObject({ state: 'differs', groups: [['n1', 'n2'], ['n3']], notCompared: [] });
@@ -272,6 +282,7 @@ describe('while n3 is cut off', () => {
     vi.spyOn(ExplainOperation.prototype, 'start').mockImplementationOnce(function (
       this: ExplainOperation,
     ) {
+      // Blocks the whole process for 700 ms, just as the node begins to read the copies.
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 700);
       vi.restoreAllMocks();
       this.start();
@@ -284,6 +295,7 @@ describe('while n3 is cut off', () => {
     await put('hidden', 'theirs', { found: false }, 'QUORUM', 'n1');
     const poller = new ClusterPoller(cluster.settings);
     const status = await poller.poll();
+    // Pretend that only n3, which lacks the value, responds to the console.
     const nodes = status.nodes.map((node) =>
       node.id === 'n3' ? node : { ...node, report: undefined },
     );
@@ -304,7 +316,7 @@ describe('while n3 is cut off', () => {
       cluster.settings,
       await fetchClusterStatus(cluster.settings),
       'q/',
-      60,
+      /* seconds */ 60,
     );
     const running = probe.run();
     const pair = (write: Consistency) => probe.result().pairs.find((each) => each.write === write);

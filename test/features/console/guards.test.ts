@@ -1,5 +1,8 @@
 // Tests what the web console's server refuses: requests without its token, from other sites, with
 // invalid input, or beyond the rights of its identity.
+//
+// `admin.send` makes a raw HTTP request with the console's token, and `admin.call` makes an API
+// call. The token is the last 32 characters of `admin.address`.
 
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
@@ -8,7 +11,7 @@ import { settingsFor } from '../../support/unary-calls.js';
 import { openConsole, type ConsoleClient } from './console-client.js';
 
 const TARGET = { key: 'guarded', level: 'QUORUM', via: '' } as const;
-const PUT = { ...TARGET, seen: { found: false }, base64: 'eA==', ttl: '' };
+const PUT = { ...TARGET, seen: { found: false }, base64: btoa('x'), ttl: '' };
 
 let cluster: InProcessCluster;
 let admin: ConsoleClient;
@@ -57,6 +60,7 @@ describe('a write is refused, and changes nothing,', () => {
     const answer = await admin.send('/api/put', { body: JSON.stringify(PUT), ...change });
     expect(answer.status).toBe(status);
     expect(answer.headers).not.toHaveProperty('access-control-allow-origin');
+    // An absent key has no version.
     expect(await admin.call('get', TARGET)).not.toHaveProperty('version');
   });
 });
@@ -105,6 +109,7 @@ test('no response contains a part of the identity file, or the access token', as
     JSON.stringify(await admin.call('cluster', {})),
     JSON.stringify(await admin.call('log', { node: '', text: '', warningsOnly: false })),
   ].join();
+  // The full base64 lines of the identity file, and the token.
   const secrets = [...(adminIdentity.match(/^[\w+/]{64}$/gm) ?? []), admin.address.slice(-32)];
   expect(secrets.length).toBeGreaterThan(2);
   expect(secrets.filter((secret) => bodies.includes(secret))).toEqual([]);
@@ -144,6 +149,7 @@ test('the console can do only what the role of its identity allows', async () =>
   await expect(reader.call('requests', { failed: true })).rejects.toMatchObject({
     code: 'FORBIDDEN',
   });
+  // The staleness probe writes keys, which a reader may not do.
   await reader.call('startProbe', { seconds: 60 });
   await expect
     .poll(() => reader.call('probe', {}))

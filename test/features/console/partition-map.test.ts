@@ -1,3 +1,7 @@
+// The web console compares the digests of each partition's replicas in two successive polls.
+// Differing replicas are `changing` while writes in flight can explain that, and `differs` if they
+// differed before and one has not changed. `unknown` means that not all replicas could be compared.
+
 import { expect, test } from 'vitest';
 import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { comparePartitions } from '../../../cli/ui/partition-map.js';
@@ -16,6 +20,7 @@ function buildStatus(held: readonly Held[]): ClusterStatus {
   }));
   const nodes = members.map((member, at) => {
     const one = held[at];
+    // 8 bytes for each of the 256 partitions.
     const partitionDigests =
       typeof one === 'number' ? Buffer.alloc(2_048).fill(one, 0, 8) : undefined;
     return {
@@ -44,6 +49,7 @@ test.each<[string, Held[], Held[], string]>([
 );
 
 test('a write changes the fingerprint of its own partition only', () => {
+  // The page reloads a partition's keys when its fingerprint changes.
   const [before, now] = [buildStatus([1, 1, 1]), buildStatus([1, 2, 1])].map((status) =>
     comparePartitions(status),
   );

@@ -1,4 +1,9 @@
 // Readiness, ok-to-stop and the fault-tolerance report must agree on any layout.
+//
+// The report gives the share of keys, from 0 to 1, that each level serves `now` and
+// `afterNodeLoss`. ok-to-stop answers `yes`, `not-now` (waiting may help) or `never`. `zones` has
+// one letter per node: in `aab`, n1 and n2 are in zone a. `cutFrom` and `withConditions` edit a
+// node's report.
 import fc from 'fast-check';
 import { beforeAll, expect, test } from 'vitest';
 import {
@@ -53,7 +58,10 @@ function findReady(status: ClusterStatus): string[] {
   return idsOf(ready);
 }
 
-/** The share of keys at QUORUM, and whether a region that tolerates a failure serves all of them. */
+/**
+ * `quorum` is the share of keys that are available at QUORUM. `hasRegion` says whether some zone
+ * serves all keys at LOCAL_QUORUM, and has enough replicas to tolerate a failure when healthy.
+ */
 function readReport(status: ClusterStatus) {
   const rows = reportLiveTolerance(status);
   const healthy = reportLiveTolerance(
@@ -82,6 +90,8 @@ test('ok-to-stop says yes exactly if the report stays at 100 %, and every surviv
       const { quorum, hasRegion } = readReport(after);
       answers.add(answer);
       expect(answer === 'yes').toBe(quorum === 1);
+      // The survivors are ready if they serve half of the keys, or some keys as a majority of the
+      // members.
       const isMajorityLeft = 2 * affected.length < zones.length;
       if (quorum >= 0.5 || (quorum > 0 && isMajorityLeft))
         expect(findReady(after)).toEqual(idsOf(listResponding(after)));
@@ -89,6 +99,7 @@ test('ok-to-stop says yes exactly if the report stays at 100 %, and every surviv
     }),
     { ...RUNS, examples: [[{ zones: 'aabc', replicas: 3, affected: ['n1', 'n2'] }]] },
   );
+  // Both answers have occurred. `not-now` cannot, because all nodes are healthy before the stop.
   expect(answers).toEqual(new Set(['yes', 'never']));
 });
 

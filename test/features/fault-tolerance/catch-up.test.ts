@@ -1,5 +1,8 @@
 // Tests when `kvctl cluster catch-up` concludes that a zone has all writes of the other zones.
 // `zones` has one letter per node: in `aab`, n1 and n2 are in zone a, and n3 is in zone b.
+//
+// The answer is `yes`, or `not-now` while the zone may lack writes. `findRepairable` lists the
+// nodes that still need a repair, and `record` takes the results of repairs.
 
 import { beforeAll, expect, test } from 'vitest';
 import type { RepairRow } from '../../../cli/admin/repair-all.js';
@@ -58,10 +61,12 @@ test('a zone catches up only through a complete comparison under the current mem
   expect(state.check(status).reason).toBe(
     'n1 may lack writes that only n2 had (n2: it took too long)',
   );
+  // `left` counts the keys that the repair could not copy.
   state.record(status, [{ ...compared('n1', 'n2'), left: 2 } as RepairRow]);
   expect(state.check(status).reason).toContain('(n2: 2 keys could not be copied yet)');
   state.record(status, [compared('n1', 'n2')]);
   expect(state.check(status).answer).toBe('yes');
+  // Any other version stands for a new member list.
   const changed = { ...status, cluster: { ...status.cluster, placementVersion: 9 } };
   expect(state.check(changed).answer).toBe('not-now');
 });

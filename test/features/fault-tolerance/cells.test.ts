@@ -1,3 +1,7 @@
+// Tests what kvctl says about cells, on constructed statuses. With three replicas, a cell is whole
+// if it has three members in different zones. `buildStatus('abcabc', 3)` describes six nodes, with
+// one letter for the zone of each, and three replicas.
+
 import { beforeAll, expect, test } from 'vitest';
 import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { checkCells } from '../../../cli/admin/findings/cell-findings.js';
@@ -13,7 +17,7 @@ beforeAll(sampleRealStatus);
 function twoCellsAfter(...changes: MemberChange[]): ClusterStatus {
   const { cluster, nodes } = buildStatus('abcabc', 3);
   let roster = { members: formCells(cluster.members, 3) as typeof cluster.members, replication: 3 };
-  for (const change of changes) roster = applyChange(roster, change, 2);
+  for (const change of changes) roster = applyChange(roster, change, /* version */ 2);
   return {
     cluster: { ...cluster, members: roster.members, replicationFactor: roster.replication },
     nodes,
@@ -40,6 +44,7 @@ const replicate = (replication: number): MemberChange => ({
 });
 
 test('status lists cells only if there are any', () => {
+  // The columns are the cell, its members, how many of them are up, and the partitions per member.
   expect(renderStatus(withNodesDown(twoCellsAfter(), ['n5']))).toMatch(
     /cell:1 +n1, n2, n3 +3 of 3 +\d+\ncell:2 +n4, n5, n6 +2 of 3/,
   );
@@ -47,6 +52,8 @@ test('status lists cells only if there are any', () => {
 });
 
 test('status shows that one cell lacks a member, and that the members of the other have uneven loads', () => {
+  // cell:2 has 122 of the 256 partitions, and cell:1 has 134. The missing replicas of cell:2 go to
+  // cell:1.
   expect(renderStatus(twoCellsAfter(remove('n6')))).toMatch(
     /3 of 3 +134 to 256\ncell:2 +n4, n5 +2 of 3 +122\n/,
   );
@@ -61,11 +68,11 @@ test('one node of each cell may stop, and a refusal names the cell', () => {
 
 // Each row has a part of the advice, the change that breaks the cells, and the advised changes.
 test.for<[string, MemberChange, MemberChange[]]>([
-  ['Add 1 node', remove('n6'), [add(true, 'n7')]],
-  ['remove n4 --cell', remove('n6'), [remove('n4', true)]],
-  ['remove n7', add(false, 'n7'), [remove('n7')]],
+  ['Add 1 node', remove('n6'), [add(/* cells */ true, 'n7')]],
+  ['remove n4 --cell', remove('n6'), [remove('n4', /* cell */ true)]],
+  ['remove n7', add(/* cells */ false, 'n7'), [remove('n7')]],
   ['cluster zone', moveTo('a'), [moveTo('c')]],
-  ['Add 2 nodes', replicate(4), [add(true, 'n7', 'n8')]],
+  ['Add 2 nodes', replicate(4), [add(/* cells */ true, 'n7', 'n8')]],
   ['remove n3', replicate(2), [remove('n3'), remove('n6')]],
   ['raise the replication factor', replicate(2), [replicate(3)]],
 ])('following the advice "%s" makes the cells whole again', ([advice, damage, remedy]) => {

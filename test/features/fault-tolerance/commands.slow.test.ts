@@ -1,5 +1,8 @@
 // Runs the commands for stopping nodes safely against real clusters. They exit with 0 for yes, 2
 // for an unknown node, 4 for never, 5 for not now, and 7 if the identity lacks the right.
+//
+// `ok-to-stop` only checks. `prepare-stop` also announces the stop, so that nodes take turns.
+// `catch-up` repairs a zone until it has all writes.
 
 import { expect, onTestFinished, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -87,6 +90,7 @@ test('prepare-stop holds back a second node, reports why it waits, and withdraws
   expect((await run('cluster status -o json')).stdout).toMatch(/"stopWaitReason": ?"QUORUM would/);
   expect(cluster.node('n2').log).toContain(why);
   waiting.child.kill('SIGINT');
+  // 130 is the exit code after SIGINT.
   expect((await waiting.ended).code).toBe(130);
   expect((await run('cluster status')).stderr).not.toContain('waiting to stop');
   // Callers that gave up must not look like a shutdown to the next one.
@@ -128,16 +132,20 @@ test('prepare-stop keeps asking a node that is slow to respond', async () => {
 test('a removal is previewed, and doctor and the log then report the layout and ignored settings', async () => {
   await using cluster = await ProcessCluster.start(3);
   const run = (words: string) => kvctl(`--timeout 20s ${words}`, { endpoints: cluster.endpoints });
+  // `cluster abort` changes nothing, but fails until the new cluster accepts membership changes.
   await eventually('members can change', async () => (await run('cluster abort')).code === 0);
+  // The columns are the shares of keys that are available now, without a node, and without a zone.
   expect((await run('cluster status')).stdout).toMatch(/LINEARIZABLE +any +100 % +100 % +100 %/);
   expect((await run('cluster remove n3')).stderr).toMatch(
     /LINEARIZABLE +any +100 % +100 % -> 0 %.*n3 +256 -> 0.*only 2 replicas.*n3 leaves/s,
   );
+  // The command above has also carried out the removal, so n3 may stop.
   expect((await run('cluster ok-to-stop n3 --wait 30s')).code).toBe(0);
   expect((await run(`cluster prepare-stop ${cluster.node('n3').endpoint}`)).code).toBe(0);
 
   const n1 = cluster.node('n1');
   await n1.stop();
+  // Restarts n1 with one more flag.
   n1.launch('exec "$@" --replication 5');
   await eventually('n1 has restarted', () => /cluster replication 5.*node\.started/s.test(n1.log));
   const { stdout, stderr } = await run('doctor');

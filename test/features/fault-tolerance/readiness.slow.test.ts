@@ -1,3 +1,6 @@
+// A starting node reports itself ready only once its peers have found it serving, or after 40
+// seconds. It becomes unready again if it is cut off from a majority of the replicas of most keys.
+
 import { expect, test } from 'vitest';
 import { fetchClusterStatus, withNode } from '../../../cli/admin/node-reports.js';
 import { Readiness } from '../../../cli/commands/serve/readiness.js';
@@ -24,6 +27,7 @@ test('a restarted node still waits for a peer that has only queried it as a seed
   await n1.start();
 
   // A peer does this while its regular connection is still dialing an outdated IP address.
+  // Here the test makes that query in the name of n2, which is still down.
   const address = n1.endpoint;
   const facts = await withNode(address, cluster.settings, (client) => client.describe());
   const answer = await querySeed(
@@ -50,6 +54,7 @@ test('a rebuilt node waits for a connected peer until that peer learns that it s
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
   const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
   await Promise.all([n1.stop(), n3.stop()]);
+  // n1 cannot finish its rebuild while n3 is down.
   n1.disk.wipe();
   await n1.start();
   await eventually('n2 connects', async () =>
@@ -91,8 +96,11 @@ test('a node behind one broken link becomes ready, and the node that it needs ma
   const n1 = cluster.node('n1');
   cluster.node('n3').inject({ dropTo: ['n1'], dropFrom: ['n1'] });
   await n1.start();
+  // n3 never reaches n1, so this takes the whole 40 seconds.
   await eventually('n1 is ready', async () => (await whyNotReady(n1)) === undefined, 90_000);
   expect(await awaitedBy(n1)).toEqual(['n3']);
+  // n1 has a majority only with n2. `not-now` means that stopping is unsafe until something
+  // changes.
   const wanted = { consistency: undefined, zone: undefined };
   expect(checkStop(await fetchClusterStatus(cluster.settings), ['n2'], wanted).answer).toBe(
     'not-now',

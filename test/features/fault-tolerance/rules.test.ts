@@ -1,5 +1,11 @@
 // Tests the rules about fault tolerance on constructed statuses, without a running cluster. `zones`
 // has one letter per node: in `aab`, n1 and n2 are in zone a, and n3 is in zone b.
+//
+// `buildStatus(zones, replicas, edits)` describes a healthy cluster, and `edits` change the reports
+// of single nodes. A check whether nodes may stop answers `yes`, `not-now` (waiting may help) or
+// `never`. A node that wants to stop announces the intent `waiting`, and then `stopping` to claim
+// its turn. Of two conflicting claims, the lower id wins. Among layouts, a finding is a probable
+// mistake, and a note is a probably intended trade-off.
 
 import { beforeAll, expect, test } from 'vitest';
 import {
@@ -47,6 +53,8 @@ const troublesOf = (status: ClusterStatus) =>
   findLayoutMistakes(status).map(({ trouble }) => trouble);
 
 test.each([
+  // few-replicas: QUORUM fails if a node is down. zone-loss: it fails if a zone is down.
+  // zone-lacks-keys: some zone has no replica of some keys.
   { zones: 'a', replicas: 1, findings: [], notes: 0 },
   { zones: 'aaa', replicas: 3, findings: [], notes: 0 },
   { zones: 'abc', replicas: 3, findings: [], notes: 0 },
@@ -66,6 +74,7 @@ test.each([
 );
 
 test('a weakness of the LOCAL levels becomes a finding once applications use those levels', () => {
+  // n1 reports that it has served a get at LOCAL_ONE.
   const n1 = withLoad({
     durations: [{ operation: 'get', level: 'LOCAL_ONE', took: subtractHistograms([], []) }],
   });
@@ -112,6 +121,7 @@ test.each([
     warning: /^If one node is down, LOCAL_QUORUM fails/,
   },
   { from: 'aaa', before: 3, to: 'aab', after: 3, warning: /use three zones/ },
+  // These changes cause no warning.
   { from: 'abc', before: 3, to: 'abca', after: 3, warning: /^$/ },
   { from: 'a', before: 3, to: 'abc', after: 3, warning: /^$/ },
 ])(
@@ -240,6 +250,7 @@ test.each([
   {
     zones: 'abc',
     replicas: 3,
+    // All nodes want to stop, so this is a shutdown.
     intents: { n1: 'stopping', n3: 'waiting' },
     answer: 'yes',
     intent: 'stopping',
@@ -247,6 +258,7 @@ test.each([
   {
     zones: 'abc',
     replicas: 3,
+    // The empty intent counts as `none`.
     intents: { n1: 'stopping', n3: '' },
     answer: 'not-now',
     intent: 'waiting',
@@ -275,6 +287,8 @@ test.each([
 );
 
 test.each([
+  // If n3 was allowed to stop, all nodes are leaving. That is a shutdown, in which nobody needs to
+  // wait.
   ['unannounced', [], 'not-now'],
   ['after prepare-stop', ['n3'], 'yes'],
 ])(
@@ -366,7 +380,10 @@ test.each([
   },
 );
 
-/** Asks for the readiness of a node that n3 has not reached yet. */
+/**
+ * Returns why a node that n3 has not reached yet is not ready, or undefined if it is ready.
+ * `status` is the state of n3 in gossip.
+ */
 function askWhileStarting(
   readiness: Readiness,
   uptimeMs: number,
@@ -380,6 +397,7 @@ function askWhileStarting(
 
 test('a starting node waits for its running peers to reach it, and then stays ready', () => {
   const readiness = new Readiness();
+  // The node waits for up to 40 s, of which 1 s has passed.
   expect(askWhileStarting(readiness, 1_000, 'alive')).toMatch(/^starting: n3 cannot reach .* 39 s/);
   expect(askWhileStarting(readiness, 1_000, 'suspect')).toMatch(/^starting: n3/);
   expect(askWhileStarting(readiness, 1_000, 'dead')).toBeUndefined();
@@ -419,7 +437,9 @@ test('the disk forecast expects a surviving node that does not serve yet to keep
 test.each<[ExplicitSettings, string[]]>([
   [{}, []],
   [{ cluster: 'shop', replication: 3, zone: 'a' }, []],
+  // The setting is ignored, and no command can apply it.
   [{ cluster: 'other' }, ['']],
+  // The advice lowers the replication factor by one step.
   [{ replication: 1 }, ['kvctl cluster replication 2']],
   [{ zone: 'x' }, ['kvctl cluster zone n1 x']],
   [{ members: [{ id: 'n2', address: 'moved:1', zone: 'default' }] }, []],

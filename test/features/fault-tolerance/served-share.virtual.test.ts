@@ -11,7 +11,10 @@ import { withChangingCluster } from '../membership/changing-cluster.js';
 function oneKeyPerPartition(prefix: string): string[] {
   const keys = new Map<number, string>();
   for (let n = 0; keys.size < PARTITIONS; n++)
-    keys.set(partitionOf(hashKey(Buffer.from(`${prefix}/${n}`), false)), `${prefix}/${n}`);
+    keys.set(
+      partitionOf(hashKey(Buffer.from(`${prefix}/${n}`), /* keyGroups */ false)),
+      `${prefix}/${n}`,
+    );
   return [...keys.values()];
 }
 
@@ -29,9 +32,11 @@ test.each([
     return withChangingCluster({ zones, replication, spares: 0 }, async (sim) => {
       await sim.sleep(2_000);
       const kv = await sim.connect();
-      for (const id of down) sim.machine(id).crash(true);
+      for (const id of down) sim.machine(id).crash(/* power failure */ true);
+      // Let the others notice the crashes.
       await sim.sleep(5_000);
       for (const level of CONSISTENCY_LEVELS) {
+        // The zone matters only for the LOCAL levels.
         for (const zone of isLocal(level) ? new Set(zones) : ['a']) {
           const options = { consistency: level, zone, timeoutMs: 100 };
           const shareOf = async (request: (key: string) => Promise<unknown>): Promise<number> => {

@@ -54,6 +54,7 @@ test.each([
   ['none', 'ended before it was safe'],
 ] as const)('the intent %s is logged only if it ends a wait', (intent, text) => {
   const { time, log, announcement } = setUp();
+  // Only the second call, which begins a wait, and the third, which ends it, are logged.
   for (const each of [intent, 'waiting', intent, intent] as const) announcement.setIntent(each);
   expect(log.lines).toEqual([
     expect.stringContaining('not safe yet'),

@@ -1,4 +1,8 @@
 // Runs the loop of `kvctl cluster prepare-stop` for several nodes of a real cluster at once.
+//
+// `waitForTurn` announces the intent `stopping` to claim the turn, or `waiting` while stopping is
+// unsafe. It answers `yes`, or `not-now` if its wait runs out. If all nodes want to stop, that is a
+// shutdown, and none has to wait.
 
 import { expect, test } from 'vitest';
 import { withNode } from '../../../cli/admin/node-reports.js';
@@ -63,8 +67,9 @@ test('a node that cannot finish its rebuild may stop, but its source may not', a
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
   const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
   await Promise.all([n1.stop(), n3.stop()]);
+  // The rebuild of n1 needs both peers, and n3 is down.
   n1.disk.wipe();
   await n1.start();
-  expect((await prepareStop(cluster, n2, 0)).answer).toBe('not-now');
-  expect((await prepareStop(cluster, n1, 0)).answer).toBe('yes');
+  expect((await prepareStop(cluster, n2, /* waitMs */ 0)).answer).toBe('not-now');
+  expect((await prepareStop(cluster, n1, /* waitMs */ 0)).answer).toBe('yes');
 });

@@ -1,3 +1,6 @@
+// A large key group makes its partition much larger than the others. `kvctl doctor` reports that as
+// a finding, or only as a note if every node stores every key anyway.
+
 import { beforeAll, expect, test } from 'vitest';
 import {
   buildPlacement,
@@ -52,6 +55,7 @@ test.for([
 
 test('an outage does not make a partition look large', () => {
   const status = withKeys('abcabc', 1e6, 5e4);
+  // Only one replica of partition 0 stays up, so the keys of many partitions cannot be counted.
   const others = status.nodes
     .map(({ id }) => id)
     .filter((id) => id !== listReplicaIdSets(status)[0]?.[0]);
@@ -60,6 +64,7 @@ test('an outage does not make a partition look large', () => {
 
 test('the disk forecast gives a large group to the node that will copy it', () => {
   const status = withKeys('abcabc', 1e6, 0);
+  // Remove one replica of partition 0. One other node must then copy its 100 MB.
   const members = status.cluster.members.filter(
     ({ id }) => id !== listReplicaIdSets(status)[0]?.[0],
   );

@@ -1,4 +1,7 @@
 // Runs HTTP clients against gateways and node processes, while nodes and gateways fail.
+//
+// `gateway.call` sends one HTTP request. A failed request has the outcome `none` if it had no
+// effect, and `unknown` if it may have had one.
 
 import { expect, test } from 'vitest';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
@@ -81,6 +84,7 @@ test('the gateway reports an outage, and recovers from it with its watches', asy
     status: 503,
     json: { code: 'UNAVAILABLE', outcome: 'none', retryable: true },
   });
+  // Unlike the put, a failed attempt to take a lock does not rule out an effect.
   expect(await gateway.call('POST /v1/locks/a')).toMatchObject({
     status: 503,
     json: { outcome: 'unknown' },
@@ -114,6 +118,7 @@ test('HTTP and SDK clients take turns at a contended lock, with rising tokens', 
     await using clients = runClients(4, async (client) => {
       const lock = await (client % 2 ? kv.lock('l') : lockOverHttp());
       acquisitions.push({ client, token: lock.token });
+      // This read and write would lose an increment if two clients held the lock at once.
       await kv.put('count', String(Number((await kv.get('count')) ?? 0) + 1));
       await lock.release();
     });
@@ -133,7 +138,8 @@ test('two gateways are linearizable while nodes and gateways are killed, frozen 
   const start = () => Gateway.start(cluster.endpoints, ['--timeout', '2s']);
   await using stable = await start();
   await using doomed = await start();
-  let second = doomed;
+  let evenClientsGateway = doomed;
+  // The history of each of three keys. `clock` orders the starts and ends of all calls.
   const histories: RegisterCall[][] = [[], [], []];
   let clock = 0;
 
@@ -146,9 +152,10 @@ test('two gateways are linearizable while nodes and gateways are killed, frozen 
   ) {
     const key = client % histories.length;
     const call = clock++;
-    const response = await (client % 2 ? stable : second)
+    const response = await (client % 2 ? stable : evenClientsGateway)
       .call(`${method} /v1/keys/${key}?consistency=LINEARIZABLE`, options)
       .catch(() => undefined);
+    // The result is known after a success, an absent key (404) or a failed condition (412).
     const known = [200, 404, 412].includes(response?.status ?? 0);
     const swapped = response?.status === 200;
     const isRead = method === 'GET';
@@ -169,6 +176,7 @@ test('two gateways are linearizable while nodes and gateways are killed, frozen 
 
   {
     await using clients = runClients(9, async (client) => {
+      // Each step is a read, a compare-and-set on what it read, and an unconditional put or delete.
       const read = await record(client, 'GET');
       if (read === undefined) return;
       const headers = read.etag ? { 'if-match': read.etag } : { 'if-none-match': '*' };
@@ -192,7 +200,7 @@ test('two gateways are linearizable while nodes and gateways are killed, frozen 
       await cluster.restart(others);
       await clients.advance(100);
     }
-    second = stable;
+    evenClientsGateway = stable;
     await doomed.stop('SIGKILL');
     await clients.advance(100);
   }

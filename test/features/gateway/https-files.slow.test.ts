@@ -1,5 +1,8 @@
 // Changes and damages the files of a running HTTPS gateway: `own` is its certificate and key, and
 // `ca` is its `--client-ca`. An open watch shows whether existing connections are closed.
+//
+// `cluster.write(name, text)` writes a file and returns its path. `healthOf` returns the status and
+// text of the readiness probe.
 
 import { execFileSync } from 'node:child_process';
 import { rmSync } from 'node:fs';

@@ -1,4 +1,8 @@
 // Sends requests with an Idempotency-Key, and repeats of them, through two gateways.
+//
+// The gateway stores the result of such a request in a marker, the key `idempotency/IDENTITY/KEY`,
+// and replays it for each repeat. The first gateway keeps markers for the default of 24 hours, and
+// the second for one hour.
 
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
@@ -107,6 +111,7 @@ test('a write without a condition ignores its Idempotency-Key, and stores no mar
 });
 
 test.each([
+  // The job's final state, and the parameters of its claim and of the DELETE that finishes it.
   ['done', '', ''],
   ['delayed', '&backoff=1h', '&error=x'],
   ['dead', '&retries=0', '&error=x'],
@@ -115,6 +120,7 @@ test.each([
   const { receipt } = (await gateways[0].call(`POST /v1/jobs/${state}?wait=60s${terms}`)).json;
   const line = `DELETE /v1/jobs/${state}?receipt=${receipt as string}${error}`;
   for (const via of [0, 1]) expect((await send(via, state, line)).json).toEqual({ state });
+  // With a new Idempotency-Key the request is no repeat, and its receipt is stale.
   expect((await send(0, `${state}-again`, line)).status).toBe(409);
   expect(await kv.queue(state).stats()).toMatchObject({
     running: 0,
@@ -179,6 +185,7 @@ test.each([
   ['', 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
   ['k'.repeat(256), 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
   ['bad', 'POST /v1/jobs/bad', '', 'idempotency-key: is not supported'],
+  // These transactions are at the limits of 32 keys and 1 MiB, and leave no room for the marker.
   ['bad', 'POST /v1/transactions', puts(32), 'including the key that stores the Idempotency-Key'],
   ['bad', 'POST /v1/transactions', puts(1, 'v'.repeat(2 ** 20)), 'including the key that stores'],
 ])(

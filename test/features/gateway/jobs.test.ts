@@ -1,3 +1,7 @@
+// Tests queue workers over HTTP. `POST /v1/jobs/QUEUE` claims a job for a lease, and returns a
+// receipt. With the receipt, a worker extends the lease or finishes the job, which fails if it
+// passes `error`. The last test stops `gateway`.
+
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
 import { Gateway, requestHead, type HttpResult } from '../../support/gateway.js';
@@ -28,6 +32,7 @@ const claim = (queue: string, query = 'wait=60s') =>
 /** Extends (PUT) or finishes (DELETE) a claimed job, through the gateway that did not claim it. */
 const useReceipt = (method: string, queue: string, { json }: HttpResult, query = '') =>
   other.call(`${method} /v1/jobs/${queue}?receipt=${json['receipt'] as string}&${query}`);
+/** Waits until exactly this many claims are waiting for a job. */
 const waitForClaims = (count: number) =>
   expect.poll(() => gateway.metric('long_requests_in_flight')).toBe(count);
 
@@ -70,6 +75,7 @@ test.each(['', 'id=a'])(
     await gateway.call(`POST /v1/queues/${queue}?${query}`, { body: '1' });
     const first = await claim(queue, 'wait=60s&lease=1h');
     expect((await useReceipt('PUT', queue, first)).json).toEqual({ leaseMs: 3_600_000 });
+    // Shorten the lease, so that it expires and the next claim gets the job.
     expect((await useReceipt('PUT', queue, first, 'lease=100ms')).json).toEqual({ leaseMs: 100 });
     const second = await claim(queue, 'wait=60s&lease=1h');
     expect(second.json).toMatchObject({ id: first.json['id'], attempt: 2 });
@@ -112,6 +118,7 @@ test('a job whose last lease has expired, and a value that is not a job, become 
   await kv.put('queue/dead/#job/0', 'garbage');
   const next = claim('dead', 'wait=60s&retries=0');
   await expect.poll(async () => (await collect(queue.deadLetters())).length).toBe(2);
+  // The claim has passed over both, and still waits for a valid job.
   await queue.add('y');
   expect((await next).json).toMatchObject({ data: 'y' });
 });

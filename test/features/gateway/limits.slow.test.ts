@@ -1,5 +1,8 @@
 // Tests a gateway at its limits on bodies, requests and watches, and during its shutdown. Each test
 // gets a new gateway process, and fails if that process logs an internal error.
+//
+// `gateway.call` sends a whole request, and `gateway.open` leaves its response unread.
+// `gateway.send` writes raw text to a new socket, and `text(socket)` reads until the socket closes.
 
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
@@ -32,7 +35,7 @@ afterEach(async () => {
 
 const statusOf = async (...args: Parameters<Gateway['call']>) =>
   (await gateway.call(...args)).status;
-const times = <T>(length: number, create: () => Promise<T>) =>
+const concurrently = <T>(length: number, create: () => Promise<T>) =>
   Promise.all(Array.from({ length }, create));
 
 async function readChunk(socket: Socket): Promise<string> {
@@ -60,15 +63,17 @@ test('a body that is too large gets 413 before it ends, whether or not its lengt
     );
   const body = JSON.stringify(['huge', 'b'].map((key) => ({ op: 'put', key, value: LARGE.body })));
   expect(await statusOf('POST /v1/transactions', { body })).toBe(413);
+  // A job needs a few bytes besides its data.
   expect(await statusOf('POST /v1/queues/q', LARGE)).toBe(413);
   expect(await statusOf('GET /v1/keys/huge')).toBe(404);
+  // A body of exactly 1 MiB is accepted.
   expect(await statusOf(line, { ...LARGE, headers: { 'transfer-encoding': 'chunked' } })).toBe(200);
   expect((await gateway.call('GET /v1/keys/huge')).text).toBe(LARGE.body);
 });
 
 test('unfinished uploads block only large bodies, and store nothing when they are cut off', async () => {
   await gateway.call('PUT /v1/keys/large', LARGE);
-  const unfinished = await times(MAX_BUFFERED_BYTES / MIB, () =>
+  const unfinished = await concurrently(MAX_BUFFERED_BYTES / MIB, () =>
     sendHeaders('PUT /v1/keys/cut', MIB),
   );
   expect(await gateway.call('PUT /v1/keys/large', LARGE)).toMatchObject({
@@ -87,7 +92,7 @@ test('too many requests get 429 until the unfinished ones time out, but lock ren
     token: string;
   };
   const unused = await gateway.send('');
-  const unfinished = await times(MAX_REQUESTS, () => sendHeaders('PUT /v1/keys/a', 1));
+  const unfinished = await concurrently(MAX_REQUESTS, () => sendHeaders('PUT /v1/keys/a', 1));
   expect(await statusOf('PUT /v1/keys/a')).toBe(429);
   expect(await statusOf('GET /health/live')).toBe(200);
   expect(await statusOf(`PUT /v1/locks/kept?token=${token}`)).toBe(200);
@@ -100,7 +105,7 @@ test('too many requests get 429 until the unfinished ones time out, but lock ren
 });
 
 test('too many watches get 429, and do not block other requests', async () => {
-  const watches = await times(MAX_LONG_REQUESTS, () => gateway.watch('prefix=many/'));
+  const watches = await concurrently(MAX_LONG_REQUESTS, () => gateway.watch('prefix=many/'));
   expect(await statusOf('GET /v1/watch')).toBe(429);
   expect(await statusOf('PUT /v1/keys/many/1')).toBe(200);
   await expect.poll(() => watches.every(({ keys }) => keys().length === 1)).toBe(true);
@@ -126,17 +131,21 @@ test('a watch that is not read buffers no backlog, and then catches up', async (
 });
 
 test('beyond the limit, the watch that has not been read for longest is closed, but no watch that is being read', async () => {
-  const healthy = await times(2 * MAX_BLOCKED_STREAMS, () => gateway.watch('prefix=wide'));
+  const healthy = await concurrently(2 * MAX_BLOCKED_STREAMS, () => gateway.watch('prefix=wide'));
   // JSON escapes make this event larger than the kernel's socket buffers.
   await gateway.call('PUT /v1/keys/blocked', { body: Buffer.alloc(MIB) });
+  // Opens a watch, and stops reading in the middle of its first value.
   const block = async () => {
     const socket = await gateway.send(requestHead('GET /v1/watch?prefix=blocked&all=true'));
     await eventually('the event begins', async () => (await readChunk(socket)).includes('u0000'));
     return socket;
   };
   const oldest = await block();
-  await times(MAX_BLOCKED_STREAMS + 1, block);
+  await concurrently(MAX_BLOCKED_STREAMS + 1, block);
+  // The connection ends before the `resolved` event that follows the initial keys.
   expect(await text(oldest)).not.toContain('resolved');
+  // One large event goes to more watches than may be blocked. They are being read, so they stay
+  // open.
   await gateway.call('PUT /v1/keys/wide', { body: 'v'.repeat(100_000) });
   await expect.poll(() => healthy.every(({ keys }) => keys().length === 1)).toBe(true);
   expect(healthy.filter(({ response }) => response.destroyed)).toEqual([]);
@@ -162,12 +171,14 @@ test('malformed HTTP gets problem details, but never in place of an earlier resp
     json: { code: 'TOO_LARGE' },
   });
   expect(
+    // The addition may take effect, so the error for the garbage must not look like its response.
     await text(await gateway.send(`${requestHead('POST /v1/counters/n')}garbage\r\n`)),
   ).not.toContain('"outcome":"none"');
 });
 
 test('a client that stops waiting for a lock does not get it', async () => {
   const { token } = (await gateway.call('POST /v1/locks/left?ttl=1h')).json;
+  // This client starts to wait, and then closes its connection.
   await text((await sendHeaders('POST /v1/locks/left?ttl=1h&wait=60s', 0)).end());
   await gateway.call(`DELETE /v1/locks/left?token=${token as string}`);
   expect(await statusOf('POST /v1/locks/left?wait=30s')).toBe(200);
@@ -192,7 +203,7 @@ test('SIGTERM completes requests, ends watches and waits, and gives up on unfini
 
 test('under load, SIGTERM loses no response to a request that took effect', async () => {
   let acknowledged = 0;
-  const clients = times(16, async () => {
+  const clients = concurrently(16, async () => {
     while ((await statusOf('POST /v1/counters/drain').catch(() => 0)) === 200) acknowledged++;
   });
   await expect.poll(() => acknowledged).toBeGreaterThan(200);

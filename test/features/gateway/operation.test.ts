@@ -1,3 +1,7 @@
+// Tests what operators see of a gateway: metrics, traces, and readiness during a shutdown. `metric`
+// returns the sample whose name and labels begin with the given text, and `probe` requests a path
+// of the metrics port.
+
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { Gateway, requestHead } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -28,6 +32,7 @@ test('requests are counted and timed by route, status and identity, but never by
 });
 
 test.each([
+  // The digit gives each request a trace id of its own.
   ['PUT /v1/keys/traced', '', 1],
   ['GET /v1/keys', '', 2],
   ['POST /v1/counters/n', '', 3],
@@ -39,6 +44,7 @@ test.each([
     headers: { traceparent: `00-${traceId}-${'a'.repeat(16)}-01` },
   });
   const { endpoints } = cluster;
+  // The exit code is 0, and the trace has a span of n1.
   expect(await kvctlTranscript(['trace', 'show', traceId], { endpoints })).toMatch(/^0: .*n1/s);
 });
 
@@ -47,6 +53,7 @@ test('a client that hangs up while it waits for a lock is not a failure', async 
   const socket = await gateway.send(requestHead('POST /v1/locks/held?wait=60s'));
   await expect.poll(() => gateway.metric('long_requests_in_flight')).toBe(1);
   socket.destroy();
+  // 499 is the customary status for a request whose client has left.
   const series = 'requests_total{method="POST",route="/v1/locks/{name}",status="499"';
   await expect.poll(() => gateway.metric(series)).toBe(1);
   expect(gateway.log.map(({ event }) => event)).not.toContain('gateway.failed');
@@ -55,6 +62,7 @@ test('a client that hangs up while it waits for a lock is not a failure', async 
 test('during --stop-delay, a gateway is not ready but still serves', async () => {
   await using stopping = await Gateway.startWithMetrics(cluster.endpoints, ['--stop-delay', '10m']);
   expect((await stopping.probe('/health/ready')).status).toBe(200);
+  // The gateway now waits for ten minutes before it stops.
   stopping.process.child.kill('SIGTERM');
   await stopping.logged('gateway.stopping');
   expect((await stopping.probe('/health/ready')).status).toBe(503);

@@ -1,5 +1,8 @@
 // Tests the gateway's routes over HTTP. `kv` is an SDK client of the same cluster, which sets up
 // keys and checks what the routes have stored.
+//
+// The error code `LOST` means that a condition did not hold, or that a lock is no longer held. The
+// outcome `none` means that a failed request had no effect.
 
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -27,6 +30,7 @@ afterAll(async () => {
 });
 
 const call = (line: string, options?: HttpOptions) => gateway.call(line, options);
+/** Percent-encodes every byte. */
 const encode = (key: Uint8Array) => Buffer.from(key).toString('hex').replaceAll(/../g, '%$&');
 const transact = (body: string) => call('POST /v1/transactions', { body });
 /** An arbitrary, well-formed version. */
@@ -50,6 +54,7 @@ describe('a key', () => {
           headers: { etag },
         });
         expect((await call(`GET /v1/keys?prefix=${encode(key)}&limit=1`)).json).toMatchObject({
+          // An ETag is the version in quotes.
           entries: [{ version: etag?.slice(1, -1) }],
         });
         await call(`DELETE ${path}`);
@@ -228,6 +233,7 @@ const sale = (expected: number) =>
 test('a transaction adds jobs and appends events atomically, also in kvctl', async () => {
   const viaKvctl = (expected: number) =>
     kvctl('transact -o json', { endpoints: cluster.endpoints, input: sale(expected) });
+  // The stream is empty, so expecting the length 1 fails. In kvctl, that is the exit code 4.
   expect(await transact(sale(1))).toMatchObject({
     status: 409,
     json: { stream: 'sales', length: 0 },
@@ -268,12 +274,14 @@ test('a watch delivers the keys of all nodes, and resumes on another gateway', a
   await kv.put('watch/old', '');
   await using other = await Gateway.start(cluster.endpoints);
   using first = await other.watch('prefix=watch/&all=true');
+  // With `all=true`, a watch begins with `reset`, followed by the existing keys.
   expect(first.events[0]?.type).toBe('reset');
   await kv.putMany(keys.map((key) => [key, 'two\n\nlines']));
   await expect.poll(first.keys).toEqual([...keys, 'watch/old']);
   expect(first.events.find(({ key }) => key === 'watch/0')?.value).toBe('two\n\nlines');
   expect((await other.stop()).code).toBe(0);
   await kv.put('watch/missed', '');
+  // The second argument is the Last-Event-ID to resume from.
   using second = await gateway.watch('prefix=watch/', first.events.at(-1)?.id);
   await expect.poll(second.keys).toContain('watch/missed');
   await kv.delete('watch/old');
@@ -333,6 +341,7 @@ describe('together with the SDK', () => {
   });
 
   test('a lock that is not renewed is taken over, but only after validForMs', async () => {
+    // The second request takes the lock over from the first, and the SDK from the second.
     await call('POST /v1/locks/short?ttl=1s&wait=60s');
     const sentAtMs = performance.now();
     const { json } = await call('POST /v1/locks/short?ttl=1s&wait=60s');

@@ -1,5 +1,8 @@
 // Tests who may use a gateway without tokens: the rights of its identity (`shop`, which may write
 // only `orders/`), the checks of Host and Origin, and client certificates.
+//
+// `gatewayCa` issues the certificates for HTTPS, and is not the cluster's CA. `kvctlTranscript`
+// returns `EXIT_CODE: OUTPUT`. `days(from, until)` is a validity period, in days from now.
 
 import { once } from 'node:events';
 import { get } from 'node:https';
@@ -77,6 +80,8 @@ test.each([
     json: { code: 'OTHER_SITE' },
   });
   expect(
+    // A request from the gateway's own origin is served, and shows that the counter was not
+    // created.
     (await gateway.call('GET /v1/keys/orders/x', { headers: { origin: gateway.url } })).status,
   ).toBe(404);
 });
@@ -154,6 +159,7 @@ test('the HTTPS files are reloaded, and a connection ends when its CA is removed
   cluster.write('renewed', await gatewayCa.identity('node', 'new'));
   await expect.poll(servedName).toBe('new');
   expect(survivor.closed).toBe(false);
+  // A connection that has not finished its TLS handshake must be closed too.
   const handshake = (await secure.send('')).resume();
   const closed = [survivor, handshake].map((socket) => once(socket, 'close'));
   cluster.write('ca', await (await TestCa.create()).identity('node', 'any'));
@@ -163,7 +169,7 @@ test('the HTTPS files are reloaded, and a connection ends when its CA is removed
 test('a connection is closed when its certificate expires, but not when only its copy of a renewed CA does', async () => {
   // The client's copy of the CA expires after 10 days, and its own certificate after 30.
   const oldCa = await TestCa.ofCompany(undefined, days(-1, 10));
-  const renewedCa = await TestCa.ofCompany(undefined, days(-1, 1_000), oldCa);
+  const renewedCa = await TestCa.ofCompany(undefined, days(-1, 1_000), /* renewed */ oldCa);
   const own = parseIdentity(await renewedCa.identity('node', 'gateway'));
   const connections = new Connections(new GatewayLog(silentLog, systemTimers));
   const certificates = new ClientCertificates(connections);

@@ -1,5 +1,8 @@
 // The identity `greedy` fills one of the gateway's limits, and the identity `modest` must still be
 // served. Each test gets a new gateway.
+//
+// `gateway.send` writes raw text to a new socket, and `gateway.metric` reads one sample of its
+// metrics.
 
 import { once } from 'node:events';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
@@ -19,6 +22,8 @@ import { Gateway, requestHead } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlOk } from '../../support/kvctl.js';
 
+/** How many connections a test opens at once. */
+const BATCH = 64;
 const MIB = 2 ** 20;
 let cluster: InProcessCluster;
 let gateway: Gateway;
@@ -76,6 +81,8 @@ test.each([
   },
 ])(
   'an identity may use the whole limit on $resource, but another identity still gets its share',
+  // `greedy` leaves `limit` copies of `fillingRequest` unfinished. Then each identity sends `line`.
+  // All bodies have `bytes` bytes.
   async ({ limit, fillingRequest, bytes, line }) => {
     await Promise.all(
       Array.from({ length: limit }, () => sendHeaders('greedy', fillingRequest, bytes)),
@@ -135,9 +142,9 @@ test('at the limit of connections, the identity with the most idle connections l
   const modest = await sendHeaders('modest', 'GET /v1/keys/none');
   const oldest = await sendHeaders('greedy', 'GET /v1/keys/none');
   const closed = once(oldest, 'close');
-  for (let count = 0; count < MAX_CONNECTIONS; count += 64)
+  for (let count = 0; count < MAX_CONNECTIONS; count += BATCH)
     await Promise.all(
-      Array.from({ length: 64 }, () => sendHeaders('greedy', 'GET /v1/keys?limit=0')),
+      Array.from({ length: BATCH }, () => sendHeaders('greedy', 'GET /v1/keys?limit=0')),
     );
   await closed;
   expect(await gateway.metric('connections')).toBe(MAX_CONNECTIONS);
@@ -147,12 +154,13 @@ test('at the limit of connections, the identity with the most idle connections l
 });
 
 test('refused uploads that never end keep no other client out', async () => {
+  // This request has no token, and never sends its body.
   const refuse = async () => {
     const socket = await gateway.send(requestHead('PUT /v1/keys/a', 'content-length: 1'));
     await once(socket.resume(), 'data');
   };
-  for (let count = 0; count < MAX_CONNECTIONS; count += 64)
-    await Promise.all(Array.from({ length: 64 }, refuse));
+  for (let count = 0; count < MAX_CONNECTIONS; count += BATCH)
+    await Promise.all(Array.from({ length: BATCH }, refuse));
   const headers = { authorization: authorization.modest };
   expect((await gateway.call('PUT /v1/keys/a', { headers })).status).toBe(200);
 });
@@ -167,8 +175,8 @@ test('TLS handshakes that never end keep no other client out', async () => {
     '--tls-key',
     file,
   ]);
-  for (let count = 0; count <= MAX_CONNECTIONS; count += 64)
-    await Promise.all(Array.from({ length: 64 }, () => secure.send('')));
+  for (let count = 0; count <= MAX_CONNECTIONS; count += BATCH)
+    await Promise.all(Array.from({ length: BATCH }, () => secure.send('')));
   expect((await secure.logged('gateway.refused'))['msg']).toContain('TLS handshakes');
   const { ca } = parseIdentity(readFileSync(file, 'utf8')).tlsOptions();
   const [response] = (await once(get(`${secure.url}/health/ready`, { ca }), 'response')) as [

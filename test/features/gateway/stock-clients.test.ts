@@ -1,4 +1,7 @@
 // Tests the behavior that proxies, load balancers and the HTTP clients of other languages rely on.
+//
+// `gateway.call` sends a whole request, and `gateway.open` leaves its response unread.
+// `gateway.send` writes raw text to a new socket.
 
 import { once } from 'node:events';
 import { text } from 'node:stream/consumers';
@@ -107,7 +110,7 @@ async function readInPieces(query: string, count: number, limit: number, lastId?
 
 test.each([3, 20])('a watch that is cut every %i events loads all keys', async (limit) => {
   await kv.putMany(Array.from({ length: 100 }, (_, n) => [`load/${n}`, '']));
-  expect(await readInPieces('prefix=load/&all=true', 100, limit)).toBeLessThan(100);
+  expect(await readInPieces('prefix=load/&all=true', /* count */ 100, limit)).toBeLessThan(100);
 });
 
 test('a watch that is cut again and again catches up with a backlog, beside a healthy one', async () => {
@@ -115,7 +118,9 @@ test('a watch that is cut again and again catches up with a backlog, beside a he
   const lastId = healthy.events.at(-1)?.id;
   await kv.putMany(Array.from({ length: 200 }, (_, n) => [`backlog/${n}`, '']));
   await expect.poll(() => healthy.keys().length).toBe(200);
-  expect(await readInPieces('prefix=backlog/', 200, 20, lastId)).toBeLessThan(100);
+  expect(
+    await readInPieces('prefix=backlog/', /* count */ 200, /* limit */ 20, lastId),
+  ).toBeLessThan(100);
 });
 
 test('a write that waits for a stopped replica delays no other request, and acknowledged writes stay visible', async () => {
@@ -131,6 +136,7 @@ test('a write that waits for a stopped replica delays no other request, and ackn
     await own.call(`PUT /v1/keys/own?consistency=${consistency}`, { body: consistency });
     expect((await own.call('GET /v1/keys/own?consistency=ONE')).text).toBe(consistency);
   }
+  // An addition gets its response too, although the value is no number.
   expect((await own.call('POST /v1/counters/config')).json['detail']).toContain('not a counter');
   expect(isPending).toBe(true);
 });

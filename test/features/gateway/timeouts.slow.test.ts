@@ -1,4 +1,6 @@
-// These gateways have short timeouts, which a busy machine could miss.
+// Tests idle connections and outages of the cluster. The file counts as slow because its gateways
+// have short timeouts, which a busy machine could miss. `hasty.send` writes raw text to a new
+// socket, and `text` reads until the gateway closes it.
 
 import { text } from 'node:stream/consumers';
 import { afterEach, beforeEach, expect, test } from 'vitest';
@@ -40,12 +42,13 @@ test('an outage causes only a few log lines, whose counts add up to all failed r
 test('in an outage, a request with an Idempotency-Key has an unknown outcome, and snapshots that wait too long get 429', async () => {
   await using hasty = await Gateway.start(cluster.endpoints, ['--timeout', '2s']);
   await cluster.node().stop();
+  // Only a few snapshots of this size run at once, and the others wait.
   const keys = Array.from({ length: 32 }, (_, n) => `key=${n}`).join('&');
-  const [repeat, ...snapshots] = await Promise.all([
+  const [addition, ...snapshots] = await Promise.all([
     hasty.call('POST /v1/counters/n', { headers: { 'idempotency-key': 'k' } }),
     ...Array.from({ length: 20 }, () => hasty.call(`GET /v1/snapshot?${keys}`)),
   ]);
-  expect(repeat).toMatchObject({
+  expect(addition).toMatchObject({
     headers: { 'retry-after': '1' },
     json: { outcome: 'unknown', advice: expect.stringContaining('the same Idempotency-Key') },
   });

@@ -1,3 +1,6 @@
+// A gateway with `--tokens` has an identity (NAME.pem) and a file of token hashes (NAME.tokens) for
+// each client. It is `degraded` while some of those files are unreadable, and not ready if all are.
+
 import { mkdirSync, renameSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
@@ -55,8 +58,10 @@ test('a gateway refuses the tokens of a file that it cannot read, and says so un
   for (const client of [shop, mail]) client.setReadable(true);
   await expect.poll(async () => [await put(shop), await put(mail)]).toEqual([200, 200]);
   expect((await gateway.call('GET /health/ready')).json).toEqual({ status: 'ok' });
+  // The gateway has never logged an empty list of identities.
   expect(gateway.process.output.stderr).not.toContain('are: none');
 
+  // Now make the whole folder unreadable.
   renameSync(folder, `${folder}.real`);
   symlinkSync(folder, folder);
   await expect.poll(() => put(mail)).toBe(503);

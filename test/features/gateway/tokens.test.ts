@@ -1,6 +1,10 @@
 // Tests a gateway with `--tokens`, whose folder has an identity file and a token file per client.
 // It starts with the identities `shop`, `reports` and the revoked `fired`, and with
 // `orphan.tokens`, whose identity is missing. Tests add further identities of their own.
+//
+// `as(token)` adds a token to a request, and `statusOf` puts a key that `shop` may write. A
+// revocation rejects only certificates from before its time, so one with a recent `notBeforeMs`
+// works again.
 
 import { once } from 'node:events';
 import {
@@ -147,6 +151,7 @@ test('a token works at once, and removing it ends only its own watches and waits
   const waits = ['jobs/none', 'locks/held'].map((path) =>
     statusOf(old, `POST /v1/${path}?namespace=shop/&wait=60s`),
   );
+  // Two watches and two waits.
   await expect.poll(() => gateway.metric('long_requests_in_flight{identity="rotating"}')).toBe(4);
   const listed = await kvctlOk(['token', 'list', fileOf('rotating'), '-o', 'json']);
   const [{ id }] = JSON.parse(listed) as [{ id: string }];
@@ -244,6 +249,7 @@ test.each([
     const waits = ['jobs', 'locks'].map((route) =>
       statusOf(token, `POST /v1/${route}/${name}?namespace=shop/&wait=60s`),
     );
+    // The watch and the two waits.
     await expect.poll(() => gateway.metric(`long_requests_in_flight{identity="${name}"}`)).toBe(3);
     await change(name);
     expect(await Promise.all(waits)).toEqual([ended, ended]);
@@ -285,6 +291,7 @@ test('an expired identity gets 401, but nodes that the gateway does not trust ar
   replaceIdentity('expired', await cluster.ca.identity('shop', 'expired', validity));
   const token = await addToken('expired');
   expect(await statusOf(token, 'POST /v1/jobs/a?namespace=shop/&wait=60s')).toBe(401);
+  // This cluster has no TLS, so the gateway cannot verify its nodes.
   await using plain = await InProcessCluster.start(1, { flags: { replication: 1 } });
   await using other = await Gateway.start(plain.endpoints, ['--tokens', folder]);
   await expect.poll(() => other.process.output.stderr).toContain('the nodes reject shop');
@@ -294,6 +301,7 @@ test('an expired identity gets 401, but nodes that the gateway does not trust ar
 test('a file that was edited by hand keeps its valid lines', async () => {
   const path = join(folder, 'shop.tokens');
   writeFileSync(path, `\uFEFF# for the web servers\r\n${readFileSync(path, 'utf8').trim()}\r\n`);
+  // A token in place of its hash is an invalid line.
   appendFileSync(path, tokens.reports);
   await expect.poll(() => gateway.process.output.stderr).toContain('line 3 is not the hash');
   expect(await statusOf(tokens.shop)).toBe(200);

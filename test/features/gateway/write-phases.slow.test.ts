@@ -39,6 +39,8 @@ function send(name: keyof typeof ROLES, line: string, headers = {}): Promise<Htt
 }
 
 test.each([
+  // The request of `taker`, the key that `giver` deletes, and the headers of `taker`. The status
+  // 412 only means that the key exists.
   ['PUT /v1/keys/seat', 'seat', { 'if-none-match': '*' }],
   ['PUT /v1/keys/all', 'all?consistency=ALL', { 'if-none-match': '*' }],
   ['PUT /v1/keys/put?consistency=LINEARIZABLE', 'put', {}],

@@ -3,6 +3,12 @@
 // `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
 // (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
 // fault.
+//
+// The kinds of write are plain, LINEARIZABLE, and transactions through intents or a stage. Writing
+// the value `undefined` deletes. `expectWritesKept` checks with every kind of read that no
+// acknowledged write is lost, and returns the values. `untilWriteDeadline` waits until the
+// interrupted write can no longer take effect. `heal` ends all faults, and `clock.skip` moves a
+// clock forward.
 
 import { describe, expect, test } from 'vitest';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -23,6 +29,7 @@ import {
   WRITES,
 } from './requests.js';
 
+/** Makes replicas drop tombstones after seconds. */
 const QUICK_GC = { upkeep: { horizonEveryMs: 500, horizonLagMs: 2_000 } };
 const HOUR_MS = 3_600_000;
 const WEEKS_MS = 3 * 7 * 24 * HOUR_MS;
@@ -39,7 +46,7 @@ describe.each(NODES)('when %s is down', (id) => {
     'for weeks, it brings back nothing that any kind of write has deleted meanwhile',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(true));
+      await scene.interrupt(() => sim.machine(id).crash(/* power failure */ true));
       await scene.untilWriteDeadline();
       await Promise.all(startEveryWrite(kv, { value: undefined }));
       await sim.sleep(2_000);
@@ -58,7 +65,9 @@ describe.each(NODES)('when %s is down', (id) => {
     'from the middle of a delete, its values do not reappear',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(true), { value: undefined });
+      await scene.interrupt(() => sim.machine(id).crash(/* power failure */ true), {
+        value: undefined,
+      });
       await scene.untilWriteDeadline();
       const values = await scene.expectWritesKept();
       for (const host of sim.world.hosts()) sim.world.clockOf(host).skip(WEEKS_MS);
@@ -75,7 +84,7 @@ describe.each(NODES)('when %s is down', (id) => {
     'expired values are freed without it, and no older values return',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(true), SHORT_LIVED);
+      await scene.interrupt(() => sim.machine(id).crash(/* power failure */ true), SHORT_LIVED);
       await sim.sleep(15_000);
       const stored = others.flatMap((other) => KEYS.map((key) => valueOn(sim, other, key)));
       expect(stored).not.toContain('new');
@@ -98,6 +107,7 @@ describe.each(NODES)('when the clock of %s jumps past the expiry of values', (id
       const { kv } = await connectOnlyTo(sim, id);
       const { clock } = sim.machine(id);
       await scene.interrupt(() => clock.setSkew(HOUR_MS), { value: 'new', ttlMs: 60_000 });
+      // Each of these would find the values expired by the wrong clock. They may fail.
       const requests = [
         kv.getMany(KEYS),
         scanKeys(kv),
@@ -121,6 +131,8 @@ testAfterEachWrite('an expired value is absent for every read and check', async 
   const { sim, kv } = scene;
   await scene.interrupt(() => {}, SHORT_LIVED);
   await sim.sleep(1_000);
+  // Halfway through the TTL, find out which keys got the new value. Those must be absent a second
+  // later.
   const values = (await scene.expectWritesKept()).map((value) =>
     value === 'old' ? value : undefined,
   );
@@ -140,7 +152,8 @@ describe.each(Object.entries(WRITES))('a write of the kind %s', (_, write) => {
   test.each([-HOUR_MS, -1_100, 3_000, HOUR_MS])(
     'keeps its order and its TTL if the clock of its client jumps by %i ms',
     (skewMs) =>
-      onNodes('abc', async (sim) => {
+      onNodes(/* zones */ 'abc', async (sim) => {
+        // Without this, the write through intents would be staged too.
         keepDistantKeyUnstaged();
         const kv = await sim.connect();
         // The client's host is numbered after those of the nodes.

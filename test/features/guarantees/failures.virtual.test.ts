@@ -4,6 +4,11 @@
 // (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
 // fault. n1 coordinates that write, and n2 often misses it, so the failures of n1 and n3 are the
 // hard cases.
+//
+// `expectWritesKept` checks with every kind of read that no acknowledged write is lost.
+// `expectWritable` checks every kind of write, and leaves `later` in all keys. `untilWriteDeadline`
+// waits until the interrupted write can no longer take effect. `heal` ends all faults. Writing the
+// value `undefined` deletes.
 
 import { describe, expect } from 'vitest';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -62,10 +67,12 @@ describe.each(['n1', 'n3'])('when %s', (id) => {
     async function restart(scene: Scene): Promise<void> {
       const machine = scene.sim.machine(id);
       const earlier = machine.disk.backup();
+      // A later write makes the copy outdated, and the peers get time to learn the node's commit
+      // counter.
       await scene.kv.put('unrelated', '', { consistency: 'ALL' });
       await scene.sim.sleep(3_000);
       await scene.interrupt(() => {
-        machine.crash(true);
+        machine.crash(/* power failure */ true);
         lose(machine, earlier);
         machine.start();
       });
@@ -77,12 +84,13 @@ describe.each(['n1', 'n3'])('when %s', (id) => {
       await restart(scene);
       await sim.until(() => sim.serves(id));
       // With the other holder gone, only the rebuilt node can have the write.
-      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(true);
+      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(/* power failure */ true);
       await scene.expectWritesKept();
     });
 
     testAfterEachWrite('the others serve every request during its rebuild', async (scene) => {
       await restart(scene);
+      // Keeps the rebuild from finishing.
       scene.sim.machine(id).disk.hangs = 'writes';
       await scene.expectWritesKept();
       await scene.expectWritable();
@@ -101,8 +109,10 @@ describe.each(['n1', 'n3'])('when %s', (id) => {
       for (const value of [...(await atOne.getMany(KEYS)), ...(await scanKeys(atOne))])
         expect(['old', 'new']).toContain(value);
       await scene.expectWritesKept(kv);
+      // Wait until the corrupt records are repaired. Then crash the other holder, so that reads
+      // need them.
       await sim.until(() => !sim.world.isAbstaining());
-      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(true);
+      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(/* power failure */ true);
       await scene.expectWritesKept(kv);
     });
 
@@ -156,7 +166,7 @@ describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('when %s lose power', (ids) => {
   testAfterEachWrite('nothing acknowledged is lost, and no operator is needed', async (scene) => {
     const { sim } = scene;
     await scene.interrupt(() => {
-      for (const id of ids.split(' ')) sim.machine(id).crash(true);
+      for (const id of ids.split(' ')) sim.machine(id).crash(/* power failure */ true);
     });
     await sim.sleep(1_000);
     heal(sim);
@@ -197,7 +207,7 @@ describe.each([
         const free = await scene.interrupt(() => fillDisks(sim, ids, hasReserve));
         await Promise.all(startEveryWrite(kv, { value: undefined }));
         await scene.untilWriteDeadline();
-        await Promise.all(startEveryWrite(kv, { value: undefined }, 1));
+        await Promise.all(startEveryWrite(kv, { value: undefined }, /* shift the keys by */ 1));
         await expectEveryRead(kv, onEveryKey(undefined));
         free();
         await sim.sleep(2_000);

@@ -3,6 +3,10 @@
 // `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
 // (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
 // fault. The nodes n1, n2 and n3 are in the zones a, b and c.
+//
+// `connectOnlyTo` makes one node the coordinator of all requests. `resultOf` returns `done` or the
+// error code. `valueOn` reads a node's disk, and `heal` ends all faults. `cutOff` separates a node
+// from its peers, but not from clients.
 
 import { describe, expect, test } from 'vitest';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
@@ -58,6 +62,7 @@ describe.each(['n1', 'n2'])('through %s', (via) => {
         );
         expect(Math.min(...holders)).toBeGreaterThanOrEqual(count);
         heal(sim);
+        // An interrupted write of `new` may still take effect after the put.
         for (const value of await scene.untilReplicasEqual())
           expect(['next', 'new']).toContain(value);
       },
@@ -101,7 +106,7 @@ describe.each(['n1', 'n2'])('through %s', (via) => {
   testAfterEachWrite('ALL and THREE fail while a replica is down, and TWO works', async (scene) => {
     const { sim } = scene;
     const { kv } = await connectOnlyTo(sim, via);
-    await scene.interrupt(() => sim.machine('n3').crash(true));
+    await scene.interrupt(() => sim.machine('n3').crash(/* power failure */ true));
     const results = (['ALL', 'THREE', 'TWO'] as const).flatMap((consistency, at) => [
       resultOf(kv.put(KEYS[at] as string, 'next', { consistency })),
       resultOf(kv.get(KEYS[at] as string, { consistency })),
@@ -150,6 +155,7 @@ describe.each(NODES)('when %s is cut off', (id) => {
       const { zone } = sim.list.members.find((member) => member.id === id) ?? {};
       const kv = (await connectOnlyTo(sim, id)).kv.with({ consistency, zone });
       await scene.interrupt(() => cutOff(sim, id));
+      // Whether the node has an intent or a stage.
       const isLocked = openRecordsOf(sim.world).some((open) => open.startsWith(id));
       const results = await Promise.all(KEYS.map((key) => resultOf(kv.put(key, 'next'))));
       if (!isLocked) expect(results).toEqual(onEveryKey('done'));
@@ -170,6 +176,7 @@ testAfterEachWrite('a put that loses to a clock which is ahead names the winner'
   const results = await Promise.all(KEYS.map((key) => kv.put(key, 'next')));
   await scene.untilWriteDeadline();
   await scene.untilReplicasEqual();
+  // `shadowedBy` is the newer version, if any, that made the put have no effect.
   for (const [at, { shadowedBy }] of results.entries()) {
     const { value, version } = (await kv.getEntry(KEYS[at] as string)) ?? {};
     if (value === 'next') expect(shadowedBy).toBeUndefined();
@@ -180,7 +187,8 @@ testAfterEachWrite('a put that loses to a clock which is ahead names the winner'
 test.each(['LINEARIZABLE', 'intents', 'stage'] as const)(
   'a write at ONE needs a majority only while its timestamp is below a write of the kind %s',
   (kind) =>
-    onNodes('abc', async (sim) => {
+    onNodes(/* zones */ 'abc', async (sim) => {
+      // Without this, the write through intents would be staged too.
       keepDistantKeyUnstaged();
       const kv = (await connectOnlyTo(sim, 'n3')).kv.with({ consistency: 'ONE' });
       sim.machine('n1').clock.setSkew(TOLERATED_SKEW_MS);
