@@ -1,3 +1,6 @@
+// Checks that this release can finish a transaction that an earlier release left halfway. The hex
+// strings are a key's record with an intent, and the decision of that intent's transaction.
+
 import { expect, test } from 'vitest';
 import {
   decodeDecision,
@@ -33,15 +36,16 @@ function hex(...lines: string[]): Buffer {
 
 const at = (wallMs: number) => ({ wallMs, logical: 0, writerHi: 1, writerLo: 2 });
 
-test('an intent in folder format 5 leads to its decision, and can be applied or dropped', () => {
+test('an intent in folder format 5 leads to its decision, and yields the new value on a commit, and the old value on an abort', () => {
   const intent = decodeIntent(WITH_INTENT) as Intent;
   expect(intent).toMatchObject({
     placedAt: at(20),
     startedWallMs: 9,
-    decisionKey: Buffer.from(decisionKey(Buffer.from('a'), at(10), false)),
+    decisionKey: Buffer.from(decisionKey(Buffer.from('a'), at(10), /* keyGroups */ false)),
   });
   const decision = decodeDecision(intent.decisionKey, DECISION) as Decision;
   expect(decision).toEqual({ kind: 'applied', version: at(30), keys: [Buffer.from('a')] });
+  // `changed` is the version that users see. The TTL counts from the transaction's id.
   expect(resolveIntent(WITH_INTENT, deriveOutcome(intent.attempt, decision))).toMatchObject({
     value: Buffer.from('new'),
     changed: at(30),

@@ -1,5 +1,8 @@
-// A worker with a healthy watch needs no periodic scans. These tests count its scans on a simulated
-// cluster, and check that its jobs still start on time. Times are virtual.
+// A queue worker learns of jobs from a watch. While that watch is healthy, the worker needs no
+// periodic scans of the queue. Otherwise it scans about once a second. It also scans during the
+// last second before a job is due. These tests count its scans on a simulated cluster, and check
+// that its jobs still start on time. `sim.until` waits for a condition, and returns the virtual
+// milliseconds that it took. `worker.started` lists the data of the jobs that have started.
 
 import { describe, expect, test } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
@@ -12,9 +15,10 @@ import { startClient } from './sim-client.js';
 
 /** Enough for a new worker to confirm its watch and make its last scan. */
 const STARTUP_MS = 5_000;
+/** Limits of the SDK. */
 const MAX_WATCHES_PER_CONNECTION = 8_192;
 const MAX_CONCURRENT_SCANS = 32;
-const never = () => new Promise<void>(() => {});
+const neverEnds = () => new Promise<void>(() => {});
 
 /** A connection whose scans are counted, and whose watches get `watchFailure` while it is set. */
 async function connectAndCountScans(sim: SimCluster) {
@@ -74,17 +78,19 @@ describe('an idle worker does not scan', () => {
       await kv.queue('q').add('new');
       expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(20);
       expect([await worker.scansDuring(3_000), worker.errors]).toEqual([0, []]);
-    }, 3));
+    }, /* nodes */ 3));
 
   test('while older jobs are delayed, and starts each of them on time', () =>
     withObservedWorker(async (worker, kv, sim) => {
       const queue = kv.queue('q');
       await Promise.all(upTo(100).map(() => queue.add('later', { delayMs: 3_600_000 })));
       await queue.remove(await queue.add('removed', { delayMs: 18_000 }));
+      // Three jobs, whose data is their due time. The second is due within a second of the first.
       const dueAtMs = [20_000, 20_999, 30_000].map((delayMs) => sim.wallMs + delayMs);
       for (const atMs of dueAtMs) await queue.add(atMs, { delayMs: atMs - sim.wallMs });
       const lateMs: number[] = [];
       await worker.work(() => lateMs.push(sim.wallMs - (worker.started.at(-1) as number)));
+      // 5 s have passed. No job is near its due time up to 17 s, and all three have run by 31 s.
       expect(await worker.scansDuring(12_000)).toBe(0);
       await sim.sleep(14_000);
       expect([worker.started, lateMs.filter((ms) => ms < 0 || ms > 50)]).toEqual([dueAtMs, []]);
@@ -95,9 +101,10 @@ describe('an idle worker does not scan', () => {
     withObservedWorker(async (worker, kv, sim) => {
       await worker.work(() => Promise.reject(new Error('later')), { backoffMs: 15_000 });
       await kv.queue('q').add('delayed', { delayMs: 10_000 });
-      // A worker scans one second before a job is due, so count until just before then.
+      // The job is due in 10 s, so count scans until 1.1 s before then. It may start 50 ms late.
       expect(await worker.scansDuring(8_900)).toBe(0);
       expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(1_150);
+      // The job has failed, and is due again in 15 s. Let the scans end, and count likewise.
       await sim.sleep(3_000);
       expect(await worker.scansDuring(10_900)).toBe(0);
       expect(await sim.until(() => worker.started.length === 2)).toBeLessThan(1_150);
@@ -108,6 +115,8 @@ describe('an idle worker does not scan', () => {
     (when) =>
       withObservedWorker(async (worker, kv, sim) => {
         const other = await startClient(sim, 'other');
+        // Writes the job's record as another worker would: claimed, with a lease that ends in 8 s.
+        // Writing it again is a renewal.
         const claim = async (): Promise<void> => {
           const dueAtMs = sim.wallMs + 8_000;
           const job = JSON.stringify({ data: 'held', dueAtMs, attempts: 1, claim: '1-a' });
@@ -118,7 +127,9 @@ describe('an idle worker does not scan', () => {
         const before = worker.link.scans;
         for (const _ of upTo(6)) await claim().then(() => sim.sleep(2_000));
         expect(worker.link.scans - before).toBe(0);
+        // The last renewal was 2 s ago, so the lease ends in 6 s.
         expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(6_050);
+        // The finished job is deleted.
         await sim.sleep(100);
         expect(await kv.count('queue/')).toBe(0);
       }),
@@ -127,7 +138,7 @@ describe('an idle worker does not scan', () => {
   test('while it runs a long job and has capacity for another', () =>
     withObservedWorker(async (worker, kv) => {
       await kv.queue('q').add('long');
-      await worker.work(never, { concurrency: 2, leaseMs: 3_000 });
+      await worker.work(neverEnds, { concurrency: 2, leaseMs: 3_000 });
       expect([await worker.scansDuring(10_000), worker.started]).toEqual([0, ['long']]);
     }));
 });
@@ -140,8 +151,10 @@ test.each(['UNAVAILABLE', 'STALE'] as const)(
       worker.link.watchFailure = code;
       await kv.queue('q').add('unseen');
       await kv.queue('q').add('delayed', { delayMs: 25_000 });
+      // At the latest, the worker stops trusting a watch that has been silent for 5 s.
       expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(5_100);
       worker.link.watchFailure = undefined;
+      // Let the watch recover. The delayed job is due only after the count has ended.
       await sim.sleep(8_000);
       expect(await worker.scansDuring(10_000)).toBe(0);
       await sim.until(() => worker.started.length === 2);
@@ -151,10 +164,12 @@ test.each(['UNAVAILABLE', 'STALE'] as const)(
 test('a worker scans while its connection has no watch to spare, and stops once it has one', () =>
   withObservedWorker(async (worker, kv, sim) => {
     const watches = getWatchRegistry(viewOf(worker.kv).connection);
+    // Placeholders use up all the watches that a connection may have.
     const others = upTo(MAX_WATCHES_PER_CONNECTION).map(() => ({}));
     for (const other of others) watches.add(other);
     await worker.work();
     await kv.queue('q').add('new');
+    // The next periodic scan finds the job.
     expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(1_100);
     for (const other of others) watches.delete(other);
     await sim.sleep(STARTUP_MS);
@@ -171,6 +186,6 @@ test('workers that start together take turns at scanning, and then set almost no
     const after = timers.after.bind(timers);
     timers.after = (...given) => (count++, after(...given));
     expect(await worker.scansDuring(10_000)).toBe(0);
-    // That is less than one timer per worker and second.
+    // 50 workers in 10 s: less than one timer per worker and second.
     expect(count).toBeLessThan(500);
   }));

@@ -1,5 +1,7 @@
-// What becomes of a running job if its connection is closed, or if it exceeds its time limit. An
-// aborted handler has a grace period of 500 ms to return, which explains the time bounds.
+// What becomes of a running job if its connection is closed, or if it exceeds its time limit.
+// Either aborts the handler's signal, and the handler then has a grace period to return. A job
+// without attempts left becomes a dead letter. The tests run in virtual time. `sim.until` waits for
+// a condition, and returns the virtual milliseconds that it took.
 
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
@@ -8,12 +10,18 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient } from './sim-client.js';
 
+const ONE_DAY_MS = 86_400_000;
+/** How long the SDK waits for an aborted handler. */
+const GRACE_MS = 500;
+/** Allows for the requests that store what has become of a job. */
+const SLACK_MS = 50;
+
 /** Runs a test in virtual time, with a simulated node and a client. */
 function withOneNode(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
   return withSimCluster(1, {}, async (sim) => body(await sim.connect(), sim));
 }
 
-const never = () => new Promise<void>(() => {});
+const neverEnds = () => new Promise<void>(() => {});
 
 /** What a handler does when its signal is aborted. */
 const REACTIONS: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unknown>][] = [
@@ -22,14 +30,17 @@ const REACTIONS: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unkn
   [
     'throws after the grace period',
     async (signal, sim) => {
-      await once(signal, 'abort').then(() => sim.sleep(800));
+      await once(signal, 'abort').then(() => sim.sleep(GRACE_MS + 300));
       throw new Error('late');
     },
   ],
-  ['never ends', never],
+  ['never ends', neverEnds],
 ];
 
-/** The attempt numbers with which a new worker gets the jobs of the queue `q` within 100 ms. */
+/**
+ * Starts a new worker on the queue `q`, and returns the attempt numbers of the jobs that it gets
+ * within 100 ms. A 1 shows that the job was requeued at once, without using up an attempt.
+ */
 async function nextAttempts(kv: Kv<string>, sim: SimCluster): Promise<number[]> {
   const attempts: number[] = [];
   kv.queue('q').work((_, { attempt }) => attempts.push(attempt), { concurrency: 8 });
@@ -37,7 +48,7 @@ async function nextAttempts(kv: Kv<string>, sim: SimCluster): Promise<number[]> 
   return attempts;
 }
 
-describe('close without stop', () => {
+describe('closing the connection of a worker', () => {
   test.each(REACTIONS)('requeues the jobs of a handler that %s', (how, react) =>
     withOneNode(async (kv, sim) => {
       for (const n of upTo(3)) await kv.queue('q').add(n);
@@ -49,7 +60,9 @@ describe('close without stop', () => {
       await sim.until(() => running === 3);
       const startMs = sim.wallMs;
       await closing.close();
-      expect(sim.wallMs - startMs).toBeLessThan(['throws', 'returns'].includes(how) ? 50 : 550);
+      expect(sim.wallMs - startMs).toBeLessThan(
+        ['throws', 'returns'].includes(how) ? SLACK_MS : GRACE_MS + SLACK_MS,
+      );
       expect(await nextAttempts(kv, sim)).toEqual([1, 1, 1]);
     }),
   );
@@ -66,6 +79,7 @@ describe('close without stop', () => {
       await closing.close();
       const error = expect.stringContaining('closed') as unknown;
       expect(await all(kv.queue('q').deadLetters())).toMatchObject([{ error }]);
+      // No live job is left.
       expect(await kv.count('queue/q/#job/')).toBe(0);
     }),
   );
@@ -74,6 +88,7 @@ describe('close without stop', () => {
     withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let closed: Promise<void> | undefined;
+      // The client's first single-key call is the claim. It closes right after sending that call.
       const client = await startClient(sim, 'closing', (call, link) => {
         link.send(call);
         closed ??= Promise.resolve().then(() => client.kv.close());
@@ -86,7 +101,7 @@ describe('close without stop', () => {
     }),
   );
 
-  test('stores the result of a handler that has just returned', () =>
+  test('deletes the job of a handler that has just returned', () =>
     withOneNode(async (kv, sim) => {
       await kv.queue('q').add('mail', { id: 'ada' });
       const closing = await sim.connect();
@@ -105,7 +120,7 @@ describe('close without stop', () => {
       await kv.queue('q').add('mail');
       const closing = await sim.connect();
       let running = 0;
-      const worker = closing.queue('q').work(() => ++running && never());
+      const worker = closing.queue('q').work(() => ++running && neverEnds());
       await sim.until(() => running === 1);
       await Promise.all([worker.stop(), closing.close()]);
       expect(await nextAttempts(kv, sim)).toEqual([1]);
@@ -116,12 +131,12 @@ describe('close without stop', () => {
       await kv.queue('q').add('mail');
       const closing = await sim.connect();
       let running = 0;
-      const worker = closing.queue('q').work(() => ++running && never());
+      const worker = closing.queue('q').work(() => ++running && neverEnds());
       await sim.until(() => running === 1);
       await worker.stop({ timeoutMs: 0 });
       const startMs = sim.wallMs;
       await closing.close();
-      expect(sim.wallMs - startMs).toBeLessThan(50);
+      expect(sim.wallMs - startMs).toBeLessThan(SLACK_MS);
       expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
@@ -131,7 +146,7 @@ describe('close without stop', () => {
       const closing = await sim.connect();
       let isClosed = false;
       closing.queue('q').work(() => closing.close().then(() => (isClosed = true)));
-      expect(await sim.until(() => isClosed)).toBeLessThan(600);
+      expect(await sim.until(() => isClosed)).toBeLessThan(GRACE_MS + 2 * SLACK_MS);
       expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
@@ -140,7 +155,10 @@ describe('close without stop', () => {
       await kv.queue('q').add('mail');
       let isCut = false;
       const client = await startClient(sim, 'cut', (call, link) => isCut || link.send(call));
-      const worker = client.kv.queue('q').work(() => ((isCut = true), never()), { onError() {} });
+      // Once the job runs, all calls of the client are dropped.
+      const worker = client.kv
+        .queue('q')
+        .work(() => ((isCut = true), neverEnds()), { onError() {} });
       await sim.until(() => isCut);
       const startMs = sim.wallMs;
       await client.kv.close();
@@ -166,10 +184,13 @@ describe('the time limit of a job', () => {
       // period.
       for (let workers = 0; workers < 2; workers++)
         queue.work(handler, { timeoutMs: 300, retries: 1, leaseMs: 200, onError });
+      // The first attempt has ended by 800 ms (time limit and grace period), and the job now waits
+      // out its backoff of 1 s. After 3 s more, the second attempt has ended too.
       await sim.sleep(1_200);
       expect(await queue.stats()).toMatchObject({ delayed: 1 });
       await sim.sleep(3_000);
       expect(abortedAfterMs).toEqual([300, 300]);
+      // For each attempt, `onError` gets the same error with which the signal was aborted.
       expect(reported).toMatchObject([1, 2].map((n) => [{ code: 'TIMED_OUT' }, id, n, true]));
       const error = expect.stringContaining('300 ms (timeoutMs)') as unknown;
       expect(await all(queue.deadLetters())).toMatchObject([{ attempts: 2, error }]);
@@ -181,7 +202,7 @@ describe('the time limit of a job', () => {
       const queue = kv.queue('q');
       for (const n of upTo(3)) await queue.add(n);
       let runs = 0;
-      const worker = queue.work(() => ++runs && never(), { timeoutMs: 100, retries: 0 });
+      const worker = queue.work(() => ++runs && neverEnds(), { timeoutMs: 100, retries: 0 });
       await sim.until(() => runs === 2);
       await worker.stop();
       expect(await queue.stats()).toMatchObject({ waiting: 1, running: 0, dead: 2 });
@@ -219,21 +240,23 @@ describe('the time limit of a job', () => {
   test.each([
     ['before', 50],
     ['after', 150],
-  ])('with retries: 0, lets no job run twice if stop times out %s the job does', (_, timeoutMs) =>
-    withOneNode(async (kv, sim) => {
-      const queue = kv.queue('q');
-      await queue.add('charge');
-      let runs = 0;
-      const worker = queue.work(() => ++runs && never(), { timeoutMs: 100, retries: 0 });
-      await sim.until(() => runs === 1);
-      await worker.stop({ timeoutMs });
-      expect(await queue.stats()).toMatchObject({ waiting: 0, running: 0, dead: 1 });
-    }),
+  ])(
+    "with retries: 0, lets no job run twice if the timeout of stop ends %s the job's time limit",
+    (_, timeoutMs) =>
+      withOneNode(async (kv, sim) => {
+        const queue = kv.queue('q');
+        await queue.add('charge');
+        let runs = 0;
+        const worker = queue.work(() => ++runs && neverEnds(), { timeoutMs: 100, retries: 0 });
+        await sim.until(() => runs === 1);
+        await worker.stop({ timeoutMs });
+        expect(await queue.stats()).toMatchObject({ waiting: 0, running: 0, dead: 1 });
+      }),
   );
 
   test('must be an integer within its bounds', () =>
     withOneNode(async (kv) => {
-      for (const timeoutMs of [0, -1, 1.5, NaN, Infinity, 86_400_001, '5' as never])
+      for (const timeoutMs of [0, -1, 1.5, NaN, Infinity, ONE_DAY_MS + 1, '5' as never])
         expect(() => kv.queue('q').work(() => {}, { timeoutMs })).toThrow(/timeoutMs.*86400000/);
     }));
 });

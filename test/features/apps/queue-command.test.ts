@@ -1,4 +1,6 @@
-// Tests `kvctl queue` against a node in this process.
+// Tests `kvctl queue` against a node in this process. A dead letter is a job that has failed its
+// last attempt. The last two tests directly call `applyToAll`, the loop behind the flag `--all`.
+// `errorView` turns its error into what the command would print as JSON.
 
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { applyToAll } from '../../../cli/commands/coordination/queue.js';
@@ -6,14 +8,14 @@ import { errorView, EXIT } from '../../../cli/output/failure.js';
 import { connect, KvError, type Kv, type Queue } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl } from '../../support/kvctl.js';
-import { PATIENT } from '../../support/patient.js';
+import { PATIENT as LONG_TIMEOUTS } from '../../support/patient.js';
 
 let cluster: InProcessCluster;
 let kv: Kv<string>;
 
 beforeAll(async () => {
   cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
-  kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
+  kv = await connect({ endpoints: cluster.endpoints, ...LONG_TIMEOUTS });
 });
 afterAll(async () => {
   await kv.close();
@@ -45,6 +47,7 @@ async function withDeadLetters(name: string, ids: readonly (string | undefined)[
 
 test('status lists the queues of a namespace, with their counts and oldest jobs', async () => {
   const shop = kv.namespace('shop/');
+  // This key has the prefix of queues, but belongs to none, and must not be listed.
   await shop.put('queue/a plain key', '');
   for (const id of ['older', 'newer']) await shop.queue('mail').add(1, { id });
   await shop.queue('mail/eu').add(1, { delayMs: 3_600_000 });
@@ -61,6 +64,7 @@ test('status lists the queues of a namespace, with their counts and oldest jobs'
     },
     { ...none, queue: 'mail/eu', delayed: 1 },
   ]);
+  // Outside the namespace, the queue is not found, and the command suggests the flag.
   expect((await run('status mail')).stderr).toContain('--namespace');
 });
 
@@ -76,7 +80,9 @@ test('status ignores keys whose queue name is not UTF-8', async () => {
 });
 
 test('status prints its data and exits with code 10 if a limit is exceeded', async () => {
-  await (await withDeadLetters('limits', ['a'])).add(1);
+  // One dead letter and one waiting job.
+  const queue = await withDeadLetters('limits', ['a']);
+  await queue.add(1);
   expect((await run('status limits --max-dead 1 --max-waiting 1 --max-age 1h')).code).toBe(EXIT.ok);
   for (const limit of ['--max-dead 0', '--max-waiting 0', '--max-age 1ms']) {
     const result = await run(`status limits ${limit}`);
@@ -98,18 +104,21 @@ test('dead letters are listed, retried and removed, and live jobs are left alone
     { id: 'b' },
   ]);
   expect(listed.stderr).toContain('raise --limit');
+  // `remove` needs either ids or --all.
   for (const args of ['remove letters', 'remove letters a --all'])
     expect((await run(args)).code).toBe(EXIT.usage);
   expect(await run('retry letters a')).toMatchObject({
     code: EXIT.ok,
     json: { retried: 1, skipped: [] },
   });
+  // `a` is a live job again, so it is skipped.
   expect(await run('remove letters a b')).toMatchObject({
     code: EXIT.notFound,
     json: { removed: 1, skipped: ['a'] },
   });
   expect((await run('remove letters --all')).json).toEqual({ removed: 1, skipped: [] });
   expect(await queue.stats()).toMatchObject({ waiting: 1, dead: 0 });
+  // The id of a removed dead letter is free again.
   expect(await queue.tryAdd(1, { id: 'b' })).toMatchObject({ added: true });
 });
 
@@ -139,6 +148,7 @@ test('an interrupted retry finishes the calls in flight, and reports how many to
   });
 });
 
+// The outcome `none` means that the command has had no effect, and `unknown` that it may have.
 test.each([
   [0, 'none'],
   [40, 'unknown'],

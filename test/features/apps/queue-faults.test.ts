@@ -1,5 +1,8 @@
 // Job queues with invalid stored values, lost responses and crashes, and handlers that stop their
-// own worker.
+// own worker. The queue `q` keeps its jobs under `queue/q/#job/`, and its dead letters (jobs that
+// have failed for good) under `queue/q/#dead/`. `startClient` starts a client in a simulated
+// process of its own, and passes each of its single-key calls to the given function, which may drop
+// it.
 
 import { executionAsyncId } from 'node:async_hooks';
 import { expect, onTestFinished, test, vi } from 'vitest';
@@ -9,6 +12,9 @@ import { connectTo } from '../watch/sim-watcher.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { startClient } from './sim-client.js';
+
+/** Long enough for a worker to handle all jobs, even if it must wait for a lease of 1 s to end. */
+const AMPLE_MS = 3_000;
 
 /** Runs a test in virtual time, with a simulated node and a client. */
 function withOneNode(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
@@ -20,6 +26,8 @@ test.each(['{', 'null', '7', '{"data":1}', '{"data":1,"dueAtMs":0,"attempts":0,"
   (invalidValue) =>
     withOneNode(async (kv, sim) => {
       const queue = kv.queue<number>('q');
+      // Three invalid values: one replaces a real job, one has a key that is no job id, and one is
+      // a dead letter. All count as dead. Only the job with the data 1 is valid.
       const keys = [await queue.add(0), 'stray'];
       await queue.add(1);
       for (const key of keys) await kv.put(`queue/q/#job/${key}`, invalidValue);
@@ -27,7 +35,7 @@ test.each(['{', 'null', '7', '{"data":1}', '{"data":1,"dueAtMs":0,"attempts":0,"
       expect(await queue.stats()).toMatchObject({ waiting: 1, dead: 3 });
       const [done, errors]: [number[], string[]] = [[], []];
       queue.work((n) => done.push(n), { onError: (error) => errors.push(String(error)) });
-      await sim.sleep(3_000);
+      await sim.sleep(AMPLE_MS);
       expect(done).toEqual([1]);
       const errorsNamingKeys = keys.map(
         (key) => expect.stringContaining(`queue/q/#job/${key} `) as unknown,
@@ -38,6 +46,7 @@ test.each(['{', 'null', '7', '{"data":1}', '{"data":1,"dueAtMs":0,"attempts":0,"
         ...errorsNamingKeys,
         expect.stringContaining('#dead/z'),
       ]);
+      // The original value is kept for inspection, until its dead letter is removed.
       expect(await kv.get('queue/q/#unreadable/stray')).toBe(invalidValue);
       for (const { id } of letters) await queue.remove(id);
       expect(await kv.count('queue/')).toBe(0);
@@ -51,6 +60,7 @@ test('a worker that was cut off at its start moves invalid values away once it i
     for (const key of [await kv.queue('q').add(0), 'stray'])
       await kv.put(`queue/q/#job/${key}`, '');
     client.kv.queue('q').work(() => {}, { onError() {} });
+    // The worker's first attempts to move the values time out. It then has ample time to retry.
     await sim.sleep(8_000);
     isCut = false;
     await sim.sleep(15_000);
@@ -75,9 +85,12 @@ test.each([30_000, 1_000])(
           retries: 0,
           leaseMs,
         });
+      // The claim is stored, but its request times out. Afterwards, wait for longer than either
+      // lease.
       await sim.sleep(6_000);
       dropsResponses = false;
       await sim.sleep(35_000);
+      // One run, whose signal was not aborted, and no dead letter.
       expect([aborted, await kv.count('queue/')]).toEqual([[false], 0]);
     }),
 );
@@ -89,18 +102,21 @@ test.each(['q', 'other'])(
       await kv.queue('q').add('crash');
       for (const n of upTo(3)) await kv.queue(name).add(`${n}`);
       const done: string[] = [];
+      // Each process replaces the one before. The job `crash` kills its process while the other
+      // jobs are still running. With `retries: 1`, a second shared crash would make them dead
+      // letters.
       for (const processNumber of upTo(4)) {
         const client = await startClient(sim, `life${processNumber}`);
         const handler = async (data: string): Promise<void> => {
           await sim.sleep(data === 'crash' ? 100 : 200);
-          if (data === 'crash') client.process.kill(false);
+          if (data === 'crash') client.process.kill(/* power failure */ false);
           else if (client.process.alive) done.push(data);
         };
         for (const one of new Set(['q', name]))
           client.kv
             .queue<string>(one)
             .work(handler, { concurrency: 4, retries: 1, leaseMs: 1_000 });
-        await sim.sleep(3_000);
+        await sim.sleep(AMPLE_MS);
       }
       expect(done.toSorted()).toEqual(['0', '1', '2']);
       expect(await all(kv.queue('q').deadLetters())).toMatchObject([{ data: 'crash' }]);
@@ -112,6 +128,7 @@ test('a worker does not read far ahead in a backlog, and does not reread jobs th
     const jobBytes = 300_000;
     for (const n of upTo(24)) await kv.queue('q').add(`${n}`.padEnd(jobBytes));
     let bytes = 0;
+    // Counts the bytes of all records that scans and watches return.
     const counted = await connectTo(sim.world, 'counted', async (link, ...call) => {
       const page = await link.fetchPage(...call);
       if (page.kind === 'page') for (const { record } of page.entries) bytes += record.length;
@@ -127,6 +144,7 @@ test('a worker does not read far ahead in a backlog, and does not reread jobs th
     await sim.until(() => runs === 3);
     // After 3 of the 24 jobs, the worker has not read the whole backlog.
     expect(bytes / jobBytes).toBeLessThan(20);
+    // Enough for all 24 jobs, at 1.1 s each.
     await sim.sleep(35_000);
     expect(runs).toBe(24);
     // Each job is read three times: by a scan, and by the watch when it is claimed and requeued.
@@ -140,6 +158,7 @@ test.each([
     new Error('fetch failed', { cause: new AggregateError([new Error('refused')]) }),
     'Error: fetch failed; caused by AggregateError; caused by Error: refused',
   ],
+  // The limit is 300 characters, or 150 for each of two errors. `Error: ` takes 7 of them.
   [new Error('x'.repeat(999), { cause: 'why' }), `Error: ${'x'.repeat(143)}; caused by why`],
 ])(
   'a dead letter describes what its handler threw, even if onError rejects (case %#)',
@@ -153,6 +172,7 @@ test.each([
       queue.work(() => Promise.reject(thrown as Error), { retries: 0, onError });
       await sim.sleep(500);
       expect(await all(queue.deadLetters())).toMatchObject([{ error }]);
+      // The rejection of `onError` becomes a process warning.
       expect(warn.mock.calls).toEqual([
         [expect.stringContaining('the log is full'), expect.anything()],
       ]);
@@ -162,7 +182,8 @@ test.each([
 test('handlers that stop their worker wait for the other jobs, and not for each other', () =>
   withOneNode(async (kv, sim) => {
     const queue = kv.queue<string>('q');
-    for (const name of ['stop', 'stop', 'slow', 'never']) await queue.add(name);
+    // Three jobs run at once. The fourth is still waiting when the worker stops, and stays queued.
+    for (const name of ['stop', 'stop', 'slow', 'not started']) await queue.add(name);
     const done: string[] = [];
     const handler = async (name: string): Promise<void> => {
       await sim.sleep(name === 'slow' ? 500 : 100);
@@ -208,6 +229,7 @@ test.each<[string, (stop: () => Promise<void>, sim: SimCluster) => Promise<unkno
   withOneNode(async (kv, sim) => {
     await kv.queue('q').add('last');
     const worker: QueueWorker = kv.queue('q').work(() => handle(() => worker.stop(), sim));
+    // The job is deleted only if its handler has returned.
     await sim.sleep(2_000);
     expect(await kv.count('queue/')).toBe(0);
   }),
@@ -232,16 +254,16 @@ test('with retries: 0, no job runs twice, even if the process crashes while it r
     for (const processNumber of upTo(2)) {
       const client = await startClient(sim, `life${processNumber}`);
       const handler = (n: unknown) => {
-        if (runs.push(n) === 3) client.process.kill(false);
+        if (runs.push(n) === 3) client.process.kill(/* power failure */ false);
         return sim.sleep(500);
       };
       client.kv.queue('q').work(handler, { concurrency: 3, retries: 0, leaseMs: 1_000 });
-      await sim.sleep(3_000);
+      await sim.sleep(AMPLE_MS);
     }
     expect([runs.length, (await kv.queue('q').stats()).dead]).toEqual([3, 3]);
   }));
 
-test('adding the same id again makes no new job until the first has succeeded or is removed', () =>
+test('adding the same id again makes no new job until the first has succeeded or is removed, and an empty id is refused', () =>
   withOneNode(async (kv, sim) => {
     const queue = kv.queue<string>('q');
     const other = (await sim.connect()).queue<string>('q');
@@ -255,10 +277,12 @@ test('adding the same id again makes no new job until the first has succeeded or
     };
     queue.work(handler, { retries: 0 });
     await sim.sleep(500);
+    // The job has failed, and its dead letter still holds the id, so this adds nothing.
     await queue.add('beside its dead letter', { id });
     expect(await all(queue.deadLetters())).toMatchObject([{ id }]);
     expect(await queue.retry(id)).toBe(id);
     await sim.sleep(500);
+    // The retry has succeeded and freed the id. Removing a delayed job frees it too.
     await queue.add('removed', { id, delayMs: 60_000 });
     await queue.remove(id);
     await queue.add('again', { id });

@@ -1,5 +1,7 @@
-// Runs the randomized check of queue-law.ts, which returns the violations that it finds. The seeds
-// are arbitrary.
+// A randomized check of job queues. `checkQueue` runs workers and jobs, some of which fail, on a
+// simulated cluster, and returns the violations that it finds. `faults` is how many times it kills,
+// pauses or cuts off a worker or a node. *Remote* workers claim their jobs as the HTTP gateway does
+// for its clients. The seeds are arbitrary.
 
 import { expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -30,6 +32,7 @@ test('with the planted defect that claims are unconditional, the check finds a j
   const violations = await checkQueue({
     seed: 1,
     faults: 0,
+    // A claim is a compare-and-set. This removes the condition from every call of the workers.
     send: (call, link) => link.send(callLike(call, { options: { expect: NO_BYTES } })),
   });
   expect(violations.map(({ problem }) => problem)).toContain('has run 2 times');

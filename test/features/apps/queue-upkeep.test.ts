@@ -1,3 +1,7 @@
+// Job ids, dead letters (jobs that have failed their last attempt), schemas, and the deletion of a
+// queue. `withThreeNodes` runs a test on a simulated cluster, in virtual time. All keys of the
+// queue `q` start with `queue/q/#`.
+
 import * as v from 'valibot';
 import { expect, test, vi } from 'vitest';
 import type { Queue } from '../../../src/index.js';
@@ -18,32 +22,38 @@ async function untilIdle(sim: SimCluster, queue: Queue<unknown>): Promise<void> 
   }
 }
 
-test('keepIdMs starts when a job succeeds, even if the job was a dead letter before', () =>
+test("a job's id stays taken for keepIdMs after the job succeeds, even if it was a dead letter before", () =>
   withThreeNodes(async (kv, sim) => {
     const queue = kv.queue('q');
     const add = () => queue.tryAdd(1, { id: 'night', keepIdMs: 3_000 });
     await add();
+    // The job fails both of its attempts, and succeeds on its third run, after `retry`.
     const handler = vi.fn().mockImplementationOnce(fail).mockImplementationOnce(fail);
     await using _ = queue.work(handler, { ...NO_RETRIES, retries: 1, backoffMs: 10 });
     await untilIdle(sim, queue);
+    // A dead letter holds its id for longer than keepIdMs.
     await sim.sleep(4_000);
     expect(await add()).toMatchObject({ added: false, state: 'dead' });
     await queue.retry('night');
     await untilIdle(sim, queue);
+    // 2 s after the success, the id is still taken. After 3.5 s, no key is left.
     await sim.sleep(2_000);
     expect(await add()).toMatchObject({ added: false, state: 'done' });
     await sim.sleep(1_500);
     expect([await kv.count(''), handler.mock.calls.length]).toEqual([0, 3]);
     expect(await add()).toMatchObject({ added: true });
     await untilIdle(sim, queue);
+    // `remove` frees the id early.
     await queue.remove('night');
     expect(await add()).toMatchObject({ added: true });
+    // Without an id, there is nothing to keep.
     await expect(queue.add(1, { keepIdMs: 1 })).rejects.toThrow('keepIdMs: requires id');
   }));
 
 test('concurrent retries make one job of each dead letter', () =>
   withThreeNodes(async (kv, sim) => {
     const queue = kv.queue('q');
+    // Three jobs with an id of their own, and three with a generated one.
     for (const n of upTo(6)) await queue.add(n, n < 3 ? { id: `${n}` } : {});
     const worker = queue.work(fail, NO_RETRIES);
     await untilIdle(sim, queue);
@@ -51,11 +61,12 @@ test('concurrent retries make one job of each dead letter', () =>
     const ids = (await all(queue.deadLetters())).map(({ id }) => id);
     const queues = [queue, queue, (await sim.connect()).queue('q')];
     const results = await Promise.all(queues.flatMap((each) => ids.map((id) => each.retry(id))));
+    // `retry` returns the job's id to the one caller that wins, and undefined to the others.
     expect(results.filter(Boolean)).toHaveLength(6);
     expect(await queue.stats()).toMatchObject({ waiting: 6, dead: 0 });
   }));
 
-test('a dead letter without an id can be retried before an upgrade is finalized', () =>
+test('a dead letter with a generated id can be retried before an upgrade is finalized', () =>
   withThreeNodes(async (kv, sim) => {
     await kv.put('queue/q/#dead/1', '{"data":7}');
     // Before an upgrade is finalized, the nodes may refuse transactions.
@@ -90,6 +101,7 @@ test('a schema rejects invalid new jobs, and turns invalid stored jobs into dead
     const queue = kv.queue('q', { schema: v.pipe(v.string(), v.trim()) });
     await expect(queue.add(1 as never)).rejects.toMatchObject({ ...INVALID, field: 'data' });
     await expect(kv.transaction((tx) => tx.add(queue, 1 as never))).rejects.toMatchObject(INVALID);
+    // The second job is added without the schema, so its invalid data is stored.
     await Promise.all([queue.add(' a '), kv.queue('q').add(1)]);
     const handler = vi.fn();
     await using _ = queue.work(handler, NO_RETRIES);

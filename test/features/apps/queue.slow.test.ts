@@ -1,5 +1,6 @@
-// Job queues on three real nodes in this process. The tests advance the store's clock to make
-// delays and leases end.
+// Job queues on three real nodes in this process, which all tests share. Faults end after each
+// test. The tests advance the store's clock to make delays and leases end. A worker holds a lease
+// on each job that it runs. A job that has failed its last attempt becomes a dead letter.
 
 import { once } from 'node:events';
 import { expect, test } from 'vitest';
@@ -7,14 +8,17 @@ import type { Job, Queue } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { all, HOUR_MS, INVALID, sharedStore, upTo } from '../../support/shared-store.js';
 
+const BACKLOG_TEST_TIMEOUT_MS = 300_000;
+
 const shared = sharedStore();
+/** A lease that ends only when a test advances the clock. */
 const LONG_LEASE = { leaseMs: HOUR_MS };
 
 function waitUntilEmpty(name: string): Promise<void> {
   return eventually(
     'no job is left',
     async () => (await shared.kv.count(`queue/${name}/#job/`)) === 0,
-    240_000,
+    /* timeoutMs */ 240_000,
   );
 }
 
@@ -33,17 +37,22 @@ function startHangingJob(queue: Queue<unknown>, leaseMs = HOUR_MS): Promise<Job>
   });
 }
 
-test('two workers run each job of a long backlog exactly once, while a node dies', async () => {
-  await Promise.all(upTo(300).map((n) => shared.kv.queue('backlog').add(n)));
-  const done: number[] = [];
-  const handler = (n: number) => done.push(n) === 50 && shared.store.kill('n3');
-  const options = { ...LONG_LEASE, concurrency: 16 };
-  await using one = shared.kv.queue<number>('backlog').work(handler, options);
-  await using other = (await shared.connect()).queue<number>('backlog').work(handler, options);
-  await waitUntilEmpty('backlog');
-  await Promise.all([one.stop(), other.stop()]);
-  expect(done.toSorted((a, b) => a - b)).toEqual(upTo(300));
-}, 300_000);
+test(
+  'two workers run each job of a long backlog exactly once, while a node dies',
+  async () => {
+    await Promise.all(upTo(300).map((n) => shared.kv.queue('backlog').add(n)));
+    const done: number[] = [];
+    // The 50th job kills n3.
+    const handler = (n: number) => done.push(n) === 50 && shared.store.kill('n3');
+    const options = { ...LONG_LEASE, concurrency: 16 };
+    await using one = shared.kv.queue<number>('backlog').work(handler, options);
+    await using other = (await shared.connect()).queue<number>('backlog').work(handler, options);
+    await waitUntilEmpty('backlog');
+    await Promise.all([one.stop(), other.stop()]);
+    expect(done.toSorted((a, b) => a - b)).toEqual(upTo(300));
+  },
+  BACKLOG_TEST_TIMEOUT_MS,
+);
 
 test('one worker takes waiting jobs in order, and a delayed one when it is due', async () => {
   const queue = shared.kv.queue<number>('order');
@@ -80,9 +89,10 @@ test('a job that keeps failing becomes a dead letter, which can be tried again',
 });
 
 test.each([
-  ['runs again', 1, [2], 0],
-  ['is a dead letter if that was its last attempt', 0, [], 1],
-])('the job of a crashed worker %s', async (name, retries, expected, dead) => {
+  // `retries` is the setting of the next worker, and `expected` lists the attempts that it runs.
+  ['runs again', { retries: 1, expected: [2], dead: 0 }],
+  ['is a dead letter if that was its last attempt', { retries: 0, expected: [], dead: 1 }],
+])('the job of a crashed worker %s', async (name, { retries, expected, dead }) => {
   const queue = shared.kv.queue(name);
   await queue.add('mail');
   // Without retries, `stop` leaves the job of a hanging handler claimed, as a crash does.
@@ -105,8 +115,9 @@ test('a worker that is cut off is told that it has lost its job', async () => {
   await shared.kv.queue('cut').add('mail');
   const { signal } = await startHangingJob(
     (await shared.connect({ nodes: ['n1'] })).queue('cut'),
-    200,
+    /* leaseMs */ 200,
   );
+  // The worker's only node loses the others, so the lease cannot be renewed.
   shared.store.partition('n1');
   await eventually('the signal fires', () => signal.aborted);
   expect(signal.reason).toMatchObject({ code: 'TIMED_OUT' });
@@ -130,9 +141,10 @@ test('a handler that fails after its job was taken over does not affect the new 
   expect(await shared.kv.count('queue/late/')).toBe(0);
 });
 
-test('a job without data, a job that fills a whole value, and concurrency 0 are refused', async () => {
+test('a job without data, a job that nearly fills a whole value, and concurrency 0 are refused', async () => {
   const queue = shared.kv.queue('wrong');
   await expect(queue.add(undefined)).rejects.toMatchObject(INVALID);
+  // A value may have 1 MiB, but a job must leave 2 KiB of that for its other fields.
   await expect(queue.add('x'.repeat(2 ** 20 - 100))).rejects.toMatchObject(INVALID);
   expect(() => queue.work(() => {}, { concurrency: 0 })).toThrow('concurrency:');
 });

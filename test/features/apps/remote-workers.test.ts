@@ -1,5 +1,11 @@
 // Tests the functions with which the HTTP gateway claims and finishes jobs for its clients. They
-// run against a simulated cluster, in virtual time.
+// run against a simulated cluster, in virtual time. `sim.until` waits for a condition, and returns
+// the virtual milliseconds that it took.
+//
+// `claim` waits up to `waitMs` for a job, and resolves to undefined if there is none. A claimed job
+// comes with a `receipt`, which identifies the claim. `RemoteJob.finish()` completes the job, and
+// `finish(error)` fails the attempt. Both resolve to the job's new state, or to undefined if the
+// claim is no longer held.
 
 import { expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -39,6 +45,7 @@ test('waiting claims do not scan, and get new jobs at once in the order of their
     const served: number[] = [];
     const first = claim(kv, { waitMs: 8_000 });
     for (const n of upTo(100)) void claim(kv).then((job) => job && served.push(n));
+    // Skip the initial scans. The first claim then times out, which must not cause scans either.
     await sim.sleep(5_000);
     scans = 0;
     expect(await first).toBeUndefined();
@@ -56,6 +63,7 @@ test('a claim that is canceled in flight requeues its job without using up an at
   withSimCluster(3, {}, async (sim) => {
     const hangUp = new AbortController();
     const { kv } = await startClient(sim, 'gateway', (call, link) => {
+      // The put is the claim's compare-and-set.
       if (call.kind === 'put') hangUp.abort();
       link.send(call);
     });
@@ -76,17 +84,17 @@ test('a failed job returns after a backoff that doubles, and an abandoned one af
       void claiming.then(() => (isClaimed = true));
       waitedSeconds.push(Math.round((await sim.until(() => isClaimed)) / 1_000));
       const job = await claiming;
-      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).finish('');
+      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).finish(/* error */ '');
     }
-    // The first two attempts fail (backoffs of 2 and 4 s), and the third is abandoned (lease of 7
-    // s).
+    // Attempts 1 and 2 fail (backoffs of 2 s and 4 s). Attempt 3 is abandoned (lease of 7 s).
     expect(waitedSeconds).toEqual([0, 2, 4, 7]);
   }));
 
-test('a waiting claim reports an outage, and the next one works after it', () =>
+test('a waiting claim reports an outage, and a new claim works once the outage is over', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const waiting = claim(kv);
+    // Let the claim start to wait, and then cut the client off from all nodes.
     await sim.sleep(5_000);
     const heal = cutLink(sim);
     await expect(waiting).rejects.toMatchObject({ outcome: 'none', retryable: true });
@@ -110,14 +118,16 @@ test('at most 64 queues without waiting claims stay watched, and only for 10 sec
 test('if a job is completed and failed concurrently, only one of the two takes effect', () =>
   withSimCluster(3, {}, async (sim) => {
     const [kv, other] = [await sim.connect(), await sim.connect()];
+    // Vary the head start of the failure, to get different interleavings.
     for (const delayMs of upTo(12)) {
       await kv.queue('q').add(1);
       const { receipt } = (await claim(kv, { retries: 0 })) as ClaimedJob;
       const states = await Promise.all([
-        new RemoteJob(keysOf(kv), receipt).finish('failed'),
+        new RemoteJob(keysOf(kv), receipt).finish(/* error */ 'failed'),
         sim.sleep(delayMs).then(() => new RemoteJob(keysOf(other), receipt).finish()),
       ]);
       expect(states.filter(Boolean)).toHaveLength(1);
+      // Empty the queue. A failure has left one key, its dead letter, and a completion none.
       expect(await kv.deletePrefix('queue/')).toBe(states.includes('dead') ? 1 : 0);
     }
   }));
@@ -125,6 +135,8 @@ test('if a job is completed and failed concurrently, only one of the two takes e
 test('a claim gives up after one request timeout if it keeps finding jobs without attempts left', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = (await sim.connect()).with({ timeoutMs: 300 });
+    // A job whose lease has expired in its fourth and last attempt. A claim that finds it must make
+    // it a dead letter, and has time for only some of the 300.
     const expired = JSON.stringify({ data: 1, dueAtMs: 0, attempts: 4, claim: 'gone' });
     await kv.putMany(upTo(300).map((n) => [`queue/q/#job/0000000000000001-${n}`, expired]));
     expect(await claim(kv, { waitMs: 0 })).toBeUndefined();

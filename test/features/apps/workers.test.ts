@@ -1,5 +1,10 @@
 // Tests how workers select jobs, and how much they compete. The workers are real, but the store is
 // a small fake in virtual time, so that the tests can count requests and bound delays.
+//
+// A worker finds jobs by scans and by a watch, and claims each with a compare-and-set. A claim is
+// *lost* if another worker was faster. To lose few claims, workers assign new jobs to each other by
+// hash, and split a backlog into ranges of jobs. `time.until(condition, limitMs)` throws if the
+// condition does not hold within that limit, so it is an assertion too.
 
 import { EventEmitter, on } from 'node:events';
 import { expect, test } from 'vitest';
@@ -18,10 +23,13 @@ import { upTo } from '../../support/shared-store.js';
 
 type StoredJob = JobRecord<number>;
 const ROUND_TRIP_MS = 10;
+/** Long enough for pending changes to be emitted, and for a new worker to start its watch. */
+const SETTLE_MS = 100;
 
 /**
- * Fakes the parts of the SDK that a worker uses. `stored` has the jobs that are not finished, and
- * `changes` feeds the workers' watches. `scanMs` is the duration of a scan of keys.
+ * Fakes the parts of the SDK that a worker uses, and returns them as `keys`. `stored` has the jobs
+ * that are not finished, and `changes` feeds the workers' watches. `scanMs` is the duration of a
+ * scan for keys without values.
  */
 function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS, canWatch = true } = {}) {
   const time = createVirtualTime();
@@ -31,6 +39,7 @@ function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS, canWatch = true } = {}) {
   const counts = { lostClaims: 0, valuesRead: 0, changesWatched: 0 };
   let serial = 0;
   let seed = 1;
+  // The wall clock is virtual time plus this arbitrary offset.
   const wallClock = { offsetMs: 1e12 };
   const write = (keyText: string, value?: StoredJob): void => {
     const key = Buffer.from(keyText);
@@ -63,13 +72,15 @@ function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS, canWatch = true } = {}) {
         .filter(({ key }) => from.compare(key) <= 0 && to.compare(key) > 0)
         .slice(0, limit);
       if (keysOnly !== true) counts.valuesRead += page.length;
-      // Only scans of keys pass over the tombstones at the start of the queue.
+      // A worker first scans for keys, which on a real store is slow because it passes over the
+      // tombstones of finished jobs. It then reads the values of a known range, which is quick.
       await pause(keysOnly === true ? scanMs : ROUND_TRIP_MS);
       yield* page;
     },
     async *watch({ signal }: { signal: AbortSignal }) {
       if (!canWatch) throw new KvError('NOT_SUPPORTED', 'The nodes are too old.');
       const events = on(changes, 'change', { signal });
+      // The first resolved timestamp tells the worker that its watch has started.
       yield { type: 'resolved', atMs: connection.wallMs() };
       for await (const event of events) {
         counts.changesWatched += 1;
@@ -110,7 +121,7 @@ test.each([
   async ({ concurrency, maxLostClaims }) => {
     const { time, stored, counts, addJobs, keys } = createFakeQueue();
     addJobs(1_000);
-    await time.advance(100);
+    await time.advance(SETTLE_MS);
     for (let i = 0; i < 8; i++) startWorker(keys, () => {}, { concurrency });
     await time.advance(6_000);
     expect(stored.size).toBe(0);
@@ -123,13 +134,16 @@ test.each([1, 16])(
   async (concurrency) => {
     const { time, stored, counts, addJobs, keys } = createFakeQueue({ scanMs: ROUND_TRIP_MS });
     addJobs(4_000);
-    await time.advance(100);
+    await time.advance(SETTLE_MS);
     const started: number[] = [];
     for (let i = 0; i < 8; i++) startWorker(keys, (n) => started.push(n), { concurrency });
     await time.until(() => stored.size === 0, 10_000);
     expect(started).toHaveLength(4_000);
     // No job starts early by more than the size of a worker's cache.
-    expect(Math.max(...started.map((n, place) => n - place))).toBeLessThan(MAX_CACHED_JOBS);
+    expect(Math.max(...started.map((n, startIndex) => n - startIndex))).toBeLessThan(
+      MAX_CACHED_JOBS,
+    );
+    // Costs per job. The limits are budgets that guard against regressions.
     expect(counts.lostClaims / 4_000).toBeLessThan(0.1);
     expect(counts.valuesRead / 4_000).toBeLessThan(4);
     expect(counts.changesWatched / 4_000).toBeLessThan(0.2);
@@ -139,12 +153,12 @@ test.each([1, 16])(
 test('a single worker processes a backlog in order, and then starts a new job at once', async () => {
   const { time, stored, counts, addJobs, keys } = createFakeQueue();
   addJobs(1_000);
-  await time.advance(100);
+  await time.advance(SETTLE_MS);
   const started: number[] = [];
   startWorker(keys, (n) => started.push(n), { concurrency: 4 });
   await time.until(() => stored.size === 0, 5_000);
   expect([started, counts.lostClaims]).toEqual([upTo(1_000), 0]);
-  await time.advance(100);
+  await time.advance(SETTLE_MS);
   addJobs(1);
   await time.until(() => started.length > 1_000, 4 * ROUND_TRIP_MS);
 });
@@ -152,15 +166,18 @@ test('a single worker processes a backlog in order, and then starts a new job at
 test('a job that is added just before a worker restarts its watch does not wait for a periodic scan', async () => {
   const { time, stored, changes, addJobs, keys } = createFakeQueue();
   addJobs(200);
-  await time.advance(100);
+  await time.advance(SETTLE_MS);
   let started = 0;
   startWorker(keys, () => started++, { concurrency: 16 });
   await time.until(() => started > 0, 200);
+  // A key that sorts after those of the 200 jobs.
   const [name, value] = [formatSortable(9_999), { data: 0, dueAtMs: 0, attempts: 0 }];
-  // The job appears as the watch starts, so the watch does not report it.
+  // A worker stops its watch during a backlog, and restarts it near the end. The job appears at
+  // that instant, so the watch does not report it.
   changes.once('newListener', () =>
     stored.set(name, { key: Buffer.from(name), value, version: ZERO_VERSION }),
   );
+  // Periodic scans are at least 1 s apart.
   await time.until(() => started === 201, 700);
 });
 
@@ -169,7 +186,7 @@ test.each(['hangs', 'stops'])(
   async (how) => {
     const { time, pause, stored, addJobs, keys } = createFakeQueue({ scanMs: ROUND_TRIP_MS });
     addJobs(600);
-    await time.advance(100);
+    await time.advance(SETTLE_MS);
     let started = 0;
     const first = startWorker(
       keys,
@@ -181,6 +198,7 @@ test.each(['hangs', 'stops'])(
     );
     await time.until(() => started === 5, 500);
     startWorker(keys, () => {}, { concurrency: 16 });
+    // Only the job whose handler hangs may remain.
     await time.until(() => stored.size === (how === 'hangs' ? 1 : 0), 800);
     expect(started).toBe(5);
   },
@@ -189,7 +207,7 @@ test.each(['hangs', 'stops'])(
 test('slow workers claim only the jobs that they run, and all of them stay busy', async () => {
   const { time, pause, stored, addJobs, keys } = createFakeQueue();
   addJobs(200);
-  await time.advance(100);
+  await time.advance(SETTLE_MS);
   const started: number[] = [];
   for (let i = 0; i < 8; i++) startWorker(keys, (n) => started.push(n) && pause(1_000), {});
   await time.advance(4_900);
@@ -202,9 +220,10 @@ test('the jobs that are assigned to a hanging worker are taken by another', asyn
   const { time, pause, stored, addJobs, keys } = createFakeQueue();
   startWorker(keys, () => pause(60_000), {});
   startWorker(keys, () => {}, {});
-  await time.advance(100);
+  await time.advance(SETTLE_MS);
   addJobs(40);
   await time.advance(700);
+  // Only the job whose handler hangs remains.
   expect(stored.size).toBe(1);
 });
 
@@ -212,6 +231,7 @@ test('a worker does not claim jobs that another worker has finished during its s
   const { time, counts, addJobs, keys } = createFakeQueue({ scanMs: 300 });
   addJobs(5);
   startWorker(keys, () => {}, {});
+  // The second worker's scan sees all jobs, but returns only after the first worker has run them.
   await time.advance(250);
   startWorker(keys, () => {}, {});
   await time.advance(1_000);
@@ -222,6 +242,7 @@ test('a very slow scan is not repeated for each job', async () => {
   const { time, stored, addJobs, keys } = createFakeQueue({ scanMs: 11_000 });
   addJobs(20);
   startWorker(keys, () => {}, {});
+  // Enough time for only one scan.
   await time.advance(12_000);
   expect(stored.size).toBe(0);
 });
@@ -240,8 +261,11 @@ test('a job that takes ten times as long as its lease stays with its worker', as
 test('a worker finds a job that only the watched replica had stored when the watch began', async () => {
   const { time, stored, changes, wallClock, keys } = createFakeQueue({ scanMs: ROUND_TRIP_MS });
   startWorker(keys, () => {}, {});
+  // Let the worker finish its initial scans, and become idle.
   await time.advance(2_500);
-  // The job reaches the other replicas, which the watch does not report, and `resolved` advances.
+  // The job now reaches the other replicas, so scans see it. The watch never reports it, because
+  // its replica had it before. The resolved timestamp then passes the start of the watch, which
+  // must trigger one more scan.
   const [name, value] = [formatSortable(1), { data: 0, dueAtMs: 0, attempts: 0 }];
   stored.set(name, { key: Buffer.from(name), value, version: ZERO_VERSION });
   changes.emit('change', { type: 'resolved', atMs: wallClock.offsetMs + 2_000 });

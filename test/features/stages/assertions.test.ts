@@ -1,9 +1,15 @@
-// The product asserts each premise of "Why stages are correct"
+// The product asserts the premises on which staged commits are correct
 // (src/coordinator/transactions/README.md). These tests plant a defect for each assertion, and
-// check that the assertion then fails.
+// check that the assertion then fails. `around` replaces a method for one test, and passes the
+// original as the first argument.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
+//   checks that `a` is `old`, and sets both keys to `new`.
+// - `outcomeOf` asks for a transaction's outcome, with a round that forces a decision.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `sim.store` writes a record directly to the given replicas.
 
 import { expect, test, vi } from 'vitest';
 import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
@@ -16,8 +22,13 @@ import { around } from '../transactions/interference.js';
 import { outcomeOf, setUpUpdate } from './safeguards.js';
 import { commit, holdBack, onNodes, type Transaction } from './scenes.js';
 
+/** Long enough for the releases that follow a commit to be stored. */
+const RELEASE_MS = 20;
+
 /** Maps the message of an assertion to a function that plants the defect before the commit. */
 const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown> = {
+  // A release applies its own call, which carries the decision, and one `StagedKey` per record.
+  // This defect skips the decision.
   'a stage would be released without a decision': () =>
     around(RecordGroup, 'applyReleased', (apply, [call]) =>
       call.source === 'release' ? undefined : apply(call),
@@ -36,11 +47,13 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
     vi.spyOn(sim, 'wallMs', 'get').mockReturnValueOnce(sim.wallMs + 100);
     await sim.store(['n2'], 'a', 'newer');
   },
+  // This defect skips the records.
   'a committed stage would be released without its records': () =>
     around(RecordGroup, 'applyReleased', (apply, [call]) =>
       call instanceof StagedKey ? undefined : apply(call),
     ),
   'an uncommitted value would be stored': () =>
+    // `reserveSpace` runs when a replica votes. The defect stores the records that early.
     around(StageGroup, 'reserveSpace', (reserve, [stage], group) => {
       for (const write of stage.writes) group['records'].applyReleased(write);
       return reserve(stage);
@@ -52,10 +65,12 @@ test.each(Object.entries(DEFECTS))(
   (message, plant) =>
     onNodes('abc', async (sim) => {
       const update = await setUpUpdate(sim);
+      // Failed assertions are only recorded, for `takeFailedAssertions`.
       letDefectPassAssertions();
       await plant(sim, update);
+      // Some defects keep the commit from finishing, so its timeout is short.
       await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
-      await sim.sleep(20);
+      await sim.sleep(RELEASE_MS);
       expect(takeFailedAssertions()).toContain(message);
     }),
 );

@@ -1,9 +1,15 @@
 // A backup must contain every commit up to its snapshot's time, even a commit that exists only as
-// stages. So a replica that closes a snapshot (`closeUpTo`) waits for its stages up to that time,
-// and votes for no further stage up to that time.
+// stages. So a replica *closes* the snapshot (`closeUpTo`): it waits for the release of its stages
+// up to that time, and votes for no further stage up to that time.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk. `sim.store` writes a record directly to the
+//   given replicas.
 
 import { describe, expect, test, vi } from 'vitest';
 import { StageTable } from '../../../src/replica/stages/stage-table.js';
@@ -33,6 +39,7 @@ function backUpWhileStaged(): Promise<string[]> {
     const backups = new SimBackups(sim.world);
     const taking = backups.take(await sim.connect());
     await sim.until(() => closing.mock.calls.length > 0);
+    // With the planted defect, the snapshot goes ahead during this time, without the commit.
     await sim.sleep(50);
     expect(stagedOn(sim)).toBe('n1 n2 n3');
     resume();
@@ -58,19 +65,23 @@ describe('an acknowledged commit that is still staged when a snapshot closes', (
  */
 function deliverStageAfterBackup(): Promise<string[]> {
   return onNodes('abc', async (sim) => {
+    // The SDK must not send the delayed commit to a second coordinator.
     withoutHedging();
     const [log, backups] = [new RecordedTransactions(), new SimBackups(sim.world)];
     const stages = holdBack(sim, 'stage');
-    const committing = log.commit(await sim.connect(), new Map(), ['a', 'b']);
+    // Commit a transaction that writes `a` and `b`, and record it in the history.
+    const committing = log.commit(await sim.connect(), /* checks */ new Map(), ['a', 'b']);
     await backups.take(await sim.connect());
     expect(await stages.deliver()).toHaveLength(3);
     await committing;
+    // The commit has succeeded, and the backup is empty. That is consistent only if the commit's
+    // version is after the snapshot's time, which the law `atomic-backup` checks.
     expect([log.steps[0]?.status, savedBy(backups)]).toEqual(['ok', []]);
     return log.judge(backups.taken).map(({ law }) => law);
   });
 }
 
-describe('a transaction whose earlier stage arrives after a snapshot has closed', () => {
+describe('a transaction whose stage is sent before a snapshot, but arrives after it has closed,', () => {
   test("commits with a version after the snapshot's time", async () => {
     expect(await deliverStageAfterBackup()).toEqual([]);
   });
@@ -96,5 +107,6 @@ test('a backup has a whole commit, even if a later write to its key shares the b
       ...['n1', 'n2', 'n3'].map((id) => sim.store([id], 'a', 'later')),
     ]);
     await taking;
+    // `isSuperseded` confirms that the later write to `a` did share the batch of n1's release.
     expect([write?.isSuperseded, savedBy(backups)]).toEqual([true, ['a=new', 'b=new']]);
   }));

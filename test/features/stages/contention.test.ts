@@ -1,7 +1,13 @@
 // Staged commits under contention: checks that fail, and reads and writes that meet a commit.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commit` yields `applied`, `lost` (a check failed) or `never` (aborted).
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `sim.store` writes a record directly to the given replicas.
 
 import { describe, expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
@@ -20,6 +26,11 @@ import {
   read,
   transactionOf,
 } from './scenes.js';
+
+/** A read that waited for the frozen replica would take until its timeout. */
+const FAR_BELOW_TIMEOUT_MS = 200;
+/** Long enough for the other nodes to notice that a node has crashed. */
+const NOTICE_CRASH_MS = 100;
 
 /** Counts the intents that any node places from now on. */
 function countIntents(): { placed: number } {
@@ -40,6 +51,7 @@ describe('a check that fails on the replica of its coordinator', () => {
       expect(await commit(sim, 'n1', transaction)).toBe('lost');
       expect([intents.placed, stages.calls.length]).toEqual([0, 0]);
       await sim.store(ALL, 'a', 'expected');
+      // `fresh: false` marks a request as a retry.
       expect(await commit(sim, 'n2', transaction, { fresh: false })).toBe('never');
       expect(await read(sim, 'n3', ['b'])).toEqual([undefined]);
     }));
@@ -56,16 +68,17 @@ describe('a check that fails on the replica of its coordinator', () => {
     onNodes('abc', async (sim) => {
       const transaction = transactionOf(sim, { a: 'new' }, { a: undefined });
       expect(await commit(sim, 'n2', transaction, { fresh: false })).toBe('applied');
+      // Let n1 store the new value. The first attempt then arrives, and finds that `a` exists.
       await sim.sleep(20);
       expect(await commit(sim, 'n1', transaction)).toBe('applied');
     }));
 
-  test('is not reported in place of an earlier check that fails too', () =>
+  test('is reported only if no check before it in the transaction fails too', () =>
     onNodes('abc', async (sim) => {
       const kv = await sim.connect();
       await sim.store(ALL, 'b', 'other');
       const checks = kv.transaction().check('a', { value: '1' }).check('b', { value: '1' });
-      // Both checks fail: `a` is absent, and `b` has another value.
+      // Both checks fail: `a` is absent, and `b` has another value. The result names the first.
       expect(await checks.put('a', '2').commit()).toMatchObject({ keyText: 'a' });
     }));
 
@@ -73,11 +86,12 @@ describe('a check that fails on the replica of its coordinator', () => {
     onNodes('abc', async (sim) => {
       await sim.store(ALL, 'a', 'other');
       const ahead = encodeVersion({ ...ZERO_VERSION, wallMs: sim.wallMs + 3_600_000 });
+      // A horizon is agreed on in three steps. Set all three, for every partition and node.
       const horizon = { promised: ahead, sealed: ahead, committed: ahead };
       await Promise.all(
         ALL.flatMap((id) =>
-          Array.from({ length: PARTITIONS }, (_, at) =>
-            sim.node(id).replica.horizons.adopt(at, horizon),
+          Array.from({ length: PARTITIONS }, (_, partition) =>
+            sim.node(id).replica.horizons.adopt(partition, horizon),
           ),
         ),
       );
@@ -105,10 +119,10 @@ describe('a LINEARIZABLE get of a key that its node is committing', () => {
       expect(sim.wallMs - startMs).toBeLessThan(30);
     }));
 
-  test('fails with a receipt, like any other get, if no majority is left', () =>
+  test('fails like any other get if no majority is left, and reports how many replicas it needed', () =>
     onNodes('abc', async (sim) => {
-      for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
-      await sim.sleep(100);
+      for (const id of ['n2', 'n3']) sim.machine(id).crash(/* power failure */ false);
+      await sim.sleep(NOTICE_CRASH_MS);
       void commit(sim, 'n1', transactionOf(sim, { a: 'new' }));
       expect(
         await execute(sim, 'n1', 'get', Buffer.from('a'), NO_BYTES, LINEARIZABLE),
@@ -124,6 +138,7 @@ describe('a read does not wait for a frozen replica', () => {
       sim.machine('n3').pause();
       const minVersion = encodeVersion(transaction.id);
       const reading = read(sim, 'n2', ['a'], { level: 'ONE', minVersion });
+      // The read starts to wait while the stages are undecided. n3 stays frozen throughout.
       await sim.sleep(200);
       resume();
       expect(await reading).toEqual(['new']);
@@ -132,6 +147,7 @@ describe('a read does not wait for a frozen replica', () => {
   test('even while the records of a commit are in transit to the other replica', () =>
     onNodes('abc', async (sim) => {
       await sim.store(['n2'], 'a', 'makes n2 refuse its vote');
+      // n1 and n3 commit, and n1 then sends the record to n2 in an accept, which is lost here.
       const accepts = holdBack(sim, 'accept', 'n2');
       expect(await commit(sim, 'n1', transactionOf(sim, { a: 'new' }))).toBe('applied');
       // Wait for the record of `a`. The other accepts carry the decision, whose key is longer.
@@ -140,7 +156,7 @@ describe('a read does not wait for a frozen replica', () => {
       sim.machine('n3').pause();
       const startMs = sim.wallMs;
       expect(await read(sim, 'n1', ['a'])).toEqual(['new']);
-      expect(sim.wallMs - startMs).toBeLessThan(200);
+      expect(sim.wallMs - startMs).toBeLessThan(FAR_BELOW_TIMEOUT_MS);
     }));
 });
 
@@ -155,6 +171,7 @@ test('a commit that loses its majority advises a lookup by request id, which rep
     expect(advice).toContain('look it up by its request id before you retry');
     for (const id of ['n2', 'n3']) sim.machine(id).resume();
     const { result } = await kv.outcome(requestId);
+    // Either outcome is allowed, but the key's value must agree with it.
     expect([
       ['applied', 'new'],
       ['never', undefined],
@@ -165,7 +182,8 @@ test('a write at ONE that fails because of a stage is not advised to lower its l
   onNodes('abc', async (sim) => {
     const kv = (await sim.connect()).with({ zone: 'a' });
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }));
-    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(true);
+    // n1 restarts alone with its stage, which it cannot decide without a majority.
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(/* power failure */ true);
     sim.machine('n1').start();
     resume();
     // A node that starts alone waits 30 s (`RESTART_WAIT_MS`) for the others before it serves.

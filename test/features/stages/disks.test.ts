@@ -1,8 +1,19 @@
 // Staged commits on disks that fail a sync, fill up, or damage a stored stage.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
-// second time with a planted defect (safeguards.ts).
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
+//   checks that `a` is `old`, and sets both keys to `new`.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commit` and `outcomeOf` (a query that forces a decision) yield `applied`, `lost` (a check
+//   failed), `never` (aborted), `none` (an error, without effect) or `unknown` (an error, perhaps
+//   with effect).
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
+//   serve and no stage is left.
+// - `testSafeguard` runs `play` twice, the second time with a planted defect.
 
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -41,6 +52,9 @@ import {
   type HeldCalls,
 } from './scenes.js';
 
+/** Long enough for replicas to reopen their stores, and to recover their stages. */
+const RECOVERY_MS = 1_000;
+
 /**
  * On each of these nodes, fails the sync of the next batch that adds or removes a stage. With
  * `isOnDisk`, the batch is stored nevertheless. Returns the disks that have not failed yet.
@@ -52,8 +66,9 @@ function failSync(
 ): ReadonlySet<SimDisk> {
   const disks = new Set(ids.map((id) => sim.machine(id).disk));
   around(SimDisk, 'commit', async (write, given, disk) => {
+    const [changes] = given;
     const fails =
-      given[0].some(([key]) => rangeContains(ALL_STAGES, Buffer.from(key, 'latin1'))) &&
+      changes.some(([key]) => rangeContains(ALL_STAGES, Buffer.from(key, 'latin1'))) &&
       disks.delete(disk);
     if (!fails || isOnDisk) await write(...given);
     if (fails) throw new StoreError('failed', 'the sync failed');
@@ -69,7 +84,7 @@ describe.each([
     onNodes('abc', async (sim) => {
       const notYetFailed = failSync(sim, ['n2'], isOnDisk);
       expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
-      await sim.sleep(1_000);
+      await sim.sleep(RECOVERY_MS);
       expect([notYetFailed.size, await readSettled(sim)]).toEqual([0, NEW]);
     }));
 
@@ -78,7 +93,7 @@ describe.each([
       const update = await setUpUpdate(sim);
       failSync(sim, ALL, isOnDisk);
       expect(await commit(sim, 'n1', update)).toBe('unknown');
-      await sim.sleep(1_000);
+      await sim.sleep(RECOVERY_MS);
       expect([await readSettled(sim), await outcomeOf(sim, 'n1', update)]).toEqual(
         isOnDisk ? [NEW, 'applied'] : [OLD, 'never'],
       );
@@ -89,6 +104,7 @@ describe.each([
       const releases = holdBack(sim, 'release', 'n3');
       expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
       await sim.until(() => stagedOn(sim) === 'n3');
+      // Let the calls in flight finish, so that the next batch is the release.
       await sim.sleep(10);
       const notYetFailed = failSync(sim, ['n3'], isOnDisk);
       // The release and a prepare for `a` reach n3 together, and so share the batch that fails.
@@ -97,14 +113,18 @@ describe.each([
       const { call } = releases.calls[0] as HeldCalls['calls'][number];
       const prepare = {
         key,
-        keyHash: hashKey(key, false),
+        keyHash: hashKey(key, /* keyGroups */ false),
         ballot,
+        // Optional fields: no earlier ballot was refused, and the sender has no cached record.
         above: NO_BYTES,
         known: NO_BYTES,
       };
       void releases.deliver();
-      sim.node('n3').replica.prepare({ ...termsOf(call), ...prepare, onPrepared() {} }, 0);
-      await sim.sleep(1_000);
+      // The prepare borrows its other fields, such as the deadline, from the release.
+      sim
+        .node('n3')
+        .replica.prepare({ ...termsOf(call), ...prepare, onPrepared() {} }, /* slot */ 0);
+      await sim.sleep(RECOVERY_MS);
       expect([notYetFailed.size, stagedOn(sim), await readSettled(sim)]).toEqual([0, '', NEW]);
     }));
 
@@ -113,6 +133,7 @@ describe.each([
       const resume = await commitUnreleased(sim, await setUpUpdate(sim));
       const notYetFailed = failSync(sim, ALL, isOnDisk);
       resume();
+      // Keep reading while the releases fail and are repeated. A read may fail meanwhile.
       for (let i = 0; i < 30; i++) {
         expect(await read(sim, 'n2', KEYS)).not.toContain('old');
         await sim.sleep(5);
@@ -124,17 +145,20 @@ describe.each([
 testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
   play: () =>
     onNodes('abc', async (sim) => {
-      failSync(sim, ALL, true);
+      failSync(sim, ALL, /* isOnDisk */ true);
       await commit(sim, 'n1', await setUpUpdate(sim));
-      await sim.sleep(1_000);
+      await sim.sleep(RECOVERY_MS);
+      // The stages are on disk, so the first transaction commits, and the rival's check must fail.
+      // The restart reveals any stage that the replicas have overlooked.
       const rival = await commit(sim, 'n2', transactionOf(sim, { a: 'rival' }, { a: 'old' }));
-      for (const id of ALL) sim.machine(id).crash(false);
+      for (const id of ALL) sim.machine(id).crash(/* power failure */ false);
       for (const id of ALL) sim.machine(id).start();
       return [rival, await readSettled(sim)];
     }),
   expected: ['lost', NEW],
   defect: 'stages are not reloaded after a failed sync',
   plant() {
+    // `reset` loads the stages from disk. Only its first call, at the node's start, still works.
     const started = new Set<StageTable>();
     around(StageTable, 'reset', (reset, given, stages) => {
       if (!started.has(stages)) reset(...given);
@@ -144,7 +168,7 @@ testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
   resultWithDefect: ['applied', ['rival', 'new']],
 });
 
-/** From now on, all stores have only their reserve left, and admit nothing but deletes. */
+/** From now on, all stores count as full, and admit nothing but deletes. */
 function fillDisks(): void {
   const space: StoreSpace = {
     isFull: true,
@@ -161,7 +185,7 @@ testSafeguard('keys can be deleted from disks that fill up between the vote and 
       const resume = await commitUnreleased(sim, await setUpUpdate(sim));
       fillDisks();
       resume();
-      await sim.sleep(1_000);
+      await sim.sleep(RECOVERY_MS);
       return commit(sim, 'n1', transactionOf(sim, { a: undefined }, { a: 'new', b: 'new' }));
     }),
   expected: 'applied',
@@ -190,6 +214,7 @@ test('a replica whose disk refuses all writes keeps its stage until the disk rec
     const resume = await commitUnreleased(sim, await setUpUpdate(sim));
     sim.machine('n2').disk.full = true;
     resume();
+    // Ample time for recovery, which succeeds on n1 and n3 only.
     await sim.sleep(2_000);
     expect([stagedOn(sim), await read(sim, 'n2', KEYS)]).toEqual(['n2', NEW]);
     sim.machine('n2').disk.full = false;
@@ -205,10 +230,11 @@ async function restartDamaged(sim: SimCluster, ...ids: string[]): Promise<string
   const update = await setUpUpdate(sim);
   const resume = await commitUnreleased(sim, update);
   for (const id of ids) {
-    sim.machine(id).crash(true);
+    sim.machine(id).crash(/* power failure */ true);
     damageStage(sim, id);
     sim.machine(id).start();
   }
+  // Let the nodes start and find the damage.
   await sim.sleep(3_000);
   const outcome = await outcomeOf(sim, 'n1', update);
   resume();
@@ -232,6 +258,7 @@ testSafeguard(
     // The query fails, because no majority can answer it.
     expected: 'none',
     defect: 'a replica ignores a damaged stage',
+    // The read of all stages gets an empty range instead.
     plant: () =>
       around(SimDisk, 'snapshot', (walk, [range, ...rest]) =>
         walk(range === ALL_STAGES ? { ...range, lt: range.gte } : range, ...rest),

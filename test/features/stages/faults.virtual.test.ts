@@ -1,6 +1,9 @@
 // A randomized test of staged commits. Three clients increment counters in transactions, while
 // stage messages are lost or delayed, and one node after another suffers a fault. No read may miss
 // an acknowledged increment, and each counter must end at the number of its committed increments.
+//
+// `onNodes` simulates one node per zone letter, in virtual time. `stream` is a seeded random
+// generator.
 
 import { expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
@@ -17,25 +20,38 @@ import { onNodes, stagedOn } from './scenes.js';
 const COUNTERS = ['a', 'b', 'c', neighborOf('a')];
 const SEEDS = 24;
 const FAULTS_PER_RUN = 5;
+const MIN_VOTES = 20;
+const MEAN_DELAY_MS = 40;
+const MAX_CLIENT_PAUSE_MS = 250;
+const BETWEEN_FAULTS_MS = 700;
+const MAX_FAULT_MS = 600;
 
 /** Injects a random fault into a random node, and returns once the cluster has recovered. */
 async function injectFault(sim: ChangingCluster, stream: Stream): Promise<void> {
   const machine = stream.pick(sim.world.nodes);
   const { id, disk } = machine;
-  const fault = stream.pick(['power', 'wipe', 'old folder', 'record', 'syncs', 'hang']);
+  const fault = stream.pick([
+    'power failure',
+    'wiped disk',
+    'old folder',
+    'damaged record',
+    'failing syncs',
+    'hanging writes',
+  ]);
   const folder = disk.backup();
-  if (fault === 'power') machine.crash(true);
-  if (fault === 'wipe') sim.wipe(id);
-  if (fault === 'record') sim.damage(id, stream.pick(COUNTERS));
-  if (fault === 'syncs') disk.failureChance = 0.3;
-  if (fault === 'hang') disk.hangs = 'writes';
-  await sim.sleep(stream.below(600));
+  if (fault === 'power failure') machine.crash(/* power failure */ true);
+  if (fault === 'wiped disk') sim.wipe(id);
+  if (fault === 'damaged record') sim.damage(id, stream.pick(COUNTERS));
+  if (fault === 'failing syncs') disk.failureChance = 0.3;
+  if (fault === 'hanging writes') disk.hangs = 'writes';
+  await sim.sleep(stream.below(MAX_FAULT_MS));
   if (fault === 'old folder') {
-    machine.crash(true);
+    machine.crash(/* power failure */ true);
     disk.restore(folder, 'damaged');
   }
   Object.assign(disk, { failureChance: 0, hangs: 'nothing' });
   machine.start();
+  // Wait until all nodes serve, and no damaged record is left.
   await sim.until(() => isConnected(sim) && disk.flippedKeys().length === 0);
 }
 
@@ -48,6 +64,7 @@ test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
       async (sim) => {
         const stream = createStream(seed, 'faults');
         let [isOver, votes] = [false, 0];
+        // A replica reserves space once for each vote.
         around(StageGroup, 'reserveSpace', (reserve, given) => (votes++, reserve(...given)));
         // 30% of the stage messages are delayed, and half of those are then lost. That keeps stages
         // on disk, so that faults meet them far more often than usual.
@@ -58,7 +75,7 @@ test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
           sim
             .machine(nodeId)
             .process?.post(
-              stream.exponential(40),
+              stream.exponential(MEAN_DELAY_MS),
               stream.chance(0.5) ? lose : () => apply(call, slot),
             );
         });
@@ -73,7 +90,7 @@ test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
         const runClient = async (): Promise<void> => {
           const kv = await sim.connect();
           for (;;) {
-            await sim.sleep(stream.below(250));
+            await sim.sleep(stream.below(MAX_CLIENT_PAUSE_MS));
             if (isOver) return;
             const keys = [...new Set([stream.pick(COUNTERS), stream.pick(COUNTERS)])];
             try {
@@ -93,13 +110,13 @@ test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
         };
         const kv = await sim.connect();
         for (const key of COUNTERS) await kv.put(key, '0', { consistency: 'ALL' });
-        const workers = [runClient(), runClient(), runClient()];
+        const clients = [runClient(), runClient(), runClient()];
         for (let i = 0; i < FAULTS_PER_RUN; i++) {
-          await sim.sleep(700);
+          await sim.sleep(BETWEEN_FAULTS_MS);
           await injectFault(sim, stream);
         }
         isOver = true;
-        await Promise.all(workers);
+        await Promise.all(clients);
         for (const [id, keys] of unknown)
           if ((await kv.outcome(id)).result === 'applied') countIncrements(keys);
         await sim.until(() => stagedOn(sim) === '');
@@ -108,7 +125,7 @@ test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
           [...acknowledged.values()].map(String),
         ]);
         // The run must really have used stages.
-        expect(votes).toBeGreaterThan(20);
+        expect(votes).toBeGreaterThan(MIN_VOTES);
       },
       { antiEntropyMs: 1_000 },
     ),

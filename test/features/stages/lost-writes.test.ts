@@ -1,10 +1,20 @@
-// A disk may lose its last write in a power failure, and with it a vote. The promise of a restarted
-// replica therefore does not prove that it never voted. A round then needs the remaining replicas,
-// and waits up to RESTART_WAIT_MS (30 s) for a missing replica before it aborts.
+// A disk may lose its last write in a power failure, and with it a vote. If a restarted replica's
+// Paxos promise reports no stage, that does not prove that it never voted. A round on the decision
+// then needs the remaining replicas too, and waits up to RESTART_WAIT_MS (30 s) for a missing
+// replica before it aborts the transaction.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
-// second time with a planted defect (safeguards.ts).
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
+//   checks that `a` is `old`, and sets both keys to `new`.
+// - `commit` and `outcomeOf` (a query that forces a decision) yield `applied`, `never` (aborted) or
+//   `none` (an error, without effect).
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
+//   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
+// - `testSafeguard` runs `play` twice, the second time with a planted defect.
 
 import { describe, expect, test, vi } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
@@ -42,7 +52,7 @@ async function loseStages(sim: SimCluster, ...victims: string[]): Promise<Transa
   const update = await setUpUpdate(sim);
   const ids = sim.world.nodes.map(({ id }) => id);
   const resume = await commitUnreleased(sim, update, ids.join(' '));
-  for (const id of ids) sim.machine(id).crash(true);
+  for (const id of ids) sim.machine(id).crash(/* power failure */ true);
   for (const { disk } of victims.map((id) => sim.machine(id))) {
     disk.loseLastWrite();
     expect(disk.entries(ALL_STAGES)).toEqual([]);
@@ -82,12 +92,14 @@ testSafeguard('a round waits for a replica that starts late', {
     onNodes('abc', async (sim) => {
       await loseStages(sim, 'n2');
       await start(sim, 'n1', 'n2');
+      // Recovery runs meanwhile, and finds the stage only on n1.
       await sim.sleep(3_000);
       await start(sim, 'n3');
       return readSettled(sim);
     }),
   expected: NEW,
   defect: 'a promise does not report a restart',
+  // Omits the last argument, `hasRestarted`.
   plant: () =>
     around(PrepareTally, 'recordPromise', (record, [slot, found, horizon, staged]) =>
       record(slot, found, horizon, staged),
@@ -122,6 +134,8 @@ test('the wait for a missing replica is explained in errors, blocks no other key
       'none',
       ['value'],
     ]);
+    // `until` has a time limit of its own, so sleep through half of the wait. In the end, only n3,
+    // which is down, still has the stage.
     await sim.sleep(RESTART_WAIT_MS / 2);
     await sim.until(() => stagedOn(sim) === 'n3');
     expect(Math.round((sim.wallMs - startMs) / 1_000)).toBe(RESTART_WAIT_MS / 1_000);
@@ -137,6 +151,7 @@ test('the wait for a missing replica does not take longer on a node whose timers
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');
     await start(sim, 'n1', 'n2');
+    // The wait must be over at most 2 s after its nominal end.
     const untilMs = sim.wallMs + RESTART_WAIT_MS + 2_000;
     // n1 runs for only 10 ms of every 100 ms, as on a busy machine.
     while (sim.wallMs < untilMs) {
@@ -152,10 +167,12 @@ test('the time for which nodes are frozen does not count toward the wait for a m
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');
     await start(sim, 'n1', 'n2');
+    // Let the wait begin.
     await sim.sleep(2_000);
     for (const id of ['n1', 'n2']) sim.machine(id).pause();
     await sim.sleep(RESTART_WAIT_MS);
     for (const id of ['n1', 'n2']) sim.machine(id).resume();
+    // Recovery runs again, and would abort now if the frozen time counted.
     await sim.sleep(5_000);
     await start(sim, 'n3');
     expect(await readSettled(sim)).toEqual(NEW);
@@ -168,6 +185,7 @@ test.each([5_000, 60_000])(
       const { id, firstKey } = await loseStages(sim, 'n2');
       const resume = pauseRecovery();
       await start(sim, 'n1', 'n2', 'n3');
+      // n3 cannot store a promise, so it is the missing replica.
       sim.machine('n3').disk.hangs = 'writes';
       resume();
       const isLocked = (): boolean => stagedOn(sim).includes('n1');
@@ -182,6 +200,7 @@ test.each([5_000, 60_000])(
         }
       };
       for (let client = 0; client < 3; client++) void poll();
+      // n1 must give up its stage between 1 s before and 3 s after the nominal end of the wait.
       await sim.sleep(RESTART_WAIT_MS - 1_000);
       expect(isLocked()).toBe(true);
       await sim.sleep(4_000);
@@ -192,11 +211,14 @@ test.each([5_000, 60_000])(
 test('recoveries that fail for another reason do not count toward the wait for a missing replica', () =>
   onNodes('abc', async (sim) => {
     await loseStages(sim, 'n2');
+    // For longer than the wait, all nodes refuse to store the decision, so recoveries fail.
     const { writes } = refusals();
     for (const id of ['n1', 'n2', 'n3']) writes.add(`${id} decision`);
     await start(sim, 'n1', 'n2', 'n3');
     await sim.sleep(RESTART_WAIT_MS + 1_000);
-    sim.machine('n3').crash(true);
+    // Only now does n3 go missing, for about 2 s, while decisions can be stored again. The
+    // recoveries must wait for n3 instead of aborting.
+    sim.machine('n3').crash(/* power failure */ true);
     await sim.sleep(100);
     writes.clear();
     await sim.sleep(2_000);
@@ -204,32 +226,36 @@ test('recoveries that fail for another reason do not count toward the wait for a
     expect(await readSettled(sim)).toEqual(NEW);
   }));
 
-test('a round that the last replica preempts tries a higher ballot instead of aborting', () =>
+test('a round that is preempted by a replica whose vote it needs tries a higher ballot instead of aborting', () =>
   onNodes('abc', async (sim) => {
     const update = await setUpUpdate(sim);
     pauseRecovery();
     holdBack(sim, 'stage', 'n3');
     const accepts = holdBack(sim, 'accept');
     void commit(sim, 'n1', update);
+    // n1 and n2 have voted, and n1's proposal to commit is lost on its way to all three nodes.
     await sim.until(() => accepts.calls.length === 3);
     accepts.stop();
-    // n1 has promised a higher ballot than the one that n3 will try first.
+    // n3's round needs the promises of both voters to commit. But n1 has promised a ballot 100 ms
+    // ahead, and so refuses (preempts) the first ballot of n3.
     const ballot = encodeVersion({ ...update.id, wallMs: sim.wallMs + 100 });
     await sim.node('n1').replica.promiseTransfer.install([{ key: update.decisionKey, ballot }]);
     expect(await outcomeOf(sim, 'n3', update)).toBe('applied');
   }));
 
 test.each(['crash', 'pause'] as const)(
-  'if no replica has restarted, asking the last replica does not delay recovery after a %s of the coordinator',
+  "if no replica has restarted, recovery does not wait for the coordinator's own replica after a %s of the coordinator",
   async (fault) => {
     // Returns the time from the coordinator's fault to the first proposal of a recovery.
     const measure = (): Promise<number> =>
       onNodes('abc', async (sim) => {
-        const held = [holdBack(sim, 'stage', 'n3'), holdBack(sim, 'accept')] as const;
+        // n1 and n2 vote, and n1's proposal to commit is lost. Recovery then finds one stage on n2
+        // and none on n3, so it also asks n1, which could complete a majority of stages.
+        const [stages, accepts] = [holdBack(sim, 'stage', 'n3'), holdBack(sim, 'accept')];
         void commit(sim, 'n1', await setUpUpdate(sim));
-        await sim.until(() => held[1].calls.length === 3);
-        sim.machine('n1')[fault](true);
-        for (const calls of held) calls.stop();
+        await sim.until(() => accepts.calls.length === 3);
+        sim.machine('n1')[fault](/* power failure, if a crash */ true);
+        for (const calls of [stages, accepts]) calls.stop();
         let proposedAtMs = NaN;
         const startMs = sim.wallMs;
         around(
@@ -241,9 +267,9 @@ test.each(['crash', 'pause'] as const)(
         expect(await read(sim, 'n2', KEYS)).toEqual(OLD);
         return proposedAtMs - startMs;
       });
-    const askingMs = await measure();
-    // For comparison, rounds now ask only a majority.
+    const withAskingN1Ms = await measure();
+    // For comparison, rounds now ask only n2 and n3.
     around(PrepareTally, 'mayYetFindStage', () => false);
-    expect(askingMs).toBe(await measure());
+    expect(withAskingN1Ms).toBe(await measure());
   },
 );

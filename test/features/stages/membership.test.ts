@@ -2,8 +2,13 @@
 // downgrades. Each of `CASES` is run twice, the second time with a planted defect, which must make
 // the commit lost or unavailable.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk.
 
 import { describe, expect, test, vi } from 'vitest';
 import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
@@ -29,7 +34,7 @@ import {
   type Setting,
 } from '../membership/changing-cluster.js';
 import { around, Gate, refusals } from '../transactions/interference.js';
-import { neighborOf } from './safeguards.js';
+import { neighborOf as otherKeyInPartitionOf } from './safeguards.js';
 import {
   commit,
   commitUnreleased,
@@ -40,11 +45,17 @@ import {
   transactionOf,
 } from './scenes.js';
 
+/** Long enough for the other nodes to notice that a node has stopped or started. */
+const NOTICE_MS = 1_000;
+/** Long enough for the calls in flight to arrive and be stored. */
+const DELIVERY_MS = 15;
+
 const NEW = { a: 'new', b: 'new' };
 /** Enough for any change or rebuild of these scenes. */
 const SETTLE_MS = 8_000;
 
-const partitionOfKey = (key: string): number => partitionOf(hashKey(Buffer.from(key), false));
+const partitionOfKey = (key: string): number =>
+  partitionOf(hashKey(Buffer.from(key), /* keyGroups */ false));
 
 /** Returns a key whose replicas are `ids`, and that is not in the partition of the key `unlike`. */
 function findKey(roster: Roster, ids: string, unlike = ''): string {
@@ -70,21 +81,22 @@ async function readEventually(sim: ChangingCluster, key = 'b'): Promise<string |
   return 'unavailable';
 }
 
-/** Commits through n1 by either protocol. If it is staged, its releases are lost. */
+/** Commits through n1, which chooses between stages and intents. Any releases are lost. */
 async function commitWithoutRelease(sim: ChangingCluster): Promise<void> {
   const releases = holdBack(sim, 'release');
   expect(await commit(sim, 'n1', transactionOf(sim, NEW))).toBe('applied');
-  await sim.sleep(15);
+  await sim.sleep(DELIVERY_MS);
   releases.stop();
 }
 
-/** Restarts all nodes with a release that knows these features. */
-async function install(sim: ChangingCluster, knows: readonly string[]): Promise<void> {
+/** Restarts all nodes with a version of the software that knows these features. */
+async function installVersion(sim: ChangingCluster, knows: readonly string[]): Promise<void> {
   for (const machine of sim.world.nodes) {
-    machine.crash(false);
+    machine.crash(/* power failure */ false);
     machine.knows = knows;
     machine.start();
   }
+  // Let the nodes connect.
   await sim.sleep(2_000);
 }
 
@@ -98,11 +110,11 @@ function stageAlways(): void {
  * forgets the decisions that it has made as a coordinator.
  */
 async function rescue(sim: ChangingCluster, ...lost: string[]): Promise<unknown> {
-  sim.machine('n1').crash(true);
+  sim.machine('n1').crash(/* power failure */ true);
   sim.machine('n1').start();
-  await sim.sleep(1_000);
-  for (const id of lost) sim.machine(id).crash(true);
-  await sim.sleep(1_000);
+  await sim.sleep(NOTICE_MS);
+  for (const id of lost) sim.machine(id).crash(/* power failure */ true);
+  await sim.sleep(NOTICE_MS);
   return sim.begin({ kind: 'rescue', lost, absent: [] });
 }
 
@@ -117,17 +129,17 @@ async function returnAfterChange(
   key: string,
   stopRefusingWrites: () => void,
 ): Promise<string | undefined> {
-  sim.machine('n3').crash(true);
-  await sim.sleep(1_000);
+  sim.machine('n3').crash(/* power failure */ true);
+  await sim.sleep(NOTICE_MS);
   await sim.change(change);
   expect(stagedOn(sim)).toBe('n3');
 
   // While n1 is down, the read may fail, but n2 and n3 must not report the key as absent.
-  sim.machine('n1').crash(false);
+  sim.machine('n1').crash(/* power failure */ false);
   stopRefusingWrites();
   sim.machine('n3').start();
   await sim.until(() => stagedOn(sim) === '' && sim.node('n3').replica.connected);
-  await sim.sleep(1_000);
+  await sim.sleep(NOTICE_MS);
   const [value] = await read(sim, 'n2', [key]);
   sim.machine('n1').start();
   await sim.until(() => sim.node('n3').replica.memberList.hasAllPartitions);
@@ -170,12 +182,14 @@ const CASES: readonly Case[] = [
     async scene(sim) {
       const resume = await commitUnreleased(sim, transactionOf(sim, NEW));
       await sim.begin(removing('n3'));
+      // The change has time to switch to the new members, but must wait for the stages.
       await sim.sleep(2_000);
       resume();
       await sim.until(() => sim.list.next === undefined);
       return readEventually(sim);
     },
     defect: 'a node with stages is ready for the switch',
+    // An empty `waitReason` means that the node is ready.
     plant: () =>
       around(Reconfiguration, 'report', (report) =>
         report().waitReason.includes('staged') ? { ...report(), waitReason: '' } : report(),
@@ -183,9 +197,10 @@ const CASES: readonly Case[] = [
     resultWithDefect: 'unavailable',
   },
   {
-    name: 'the switch to new members, if it begins after all nodes have reported being ready',
+    name: 'a commit that begins after all nodes have reported being ready to switch to new members',
     zones: 'abc',
     async scene(sim) {
+      // Pause the proposal of the switched member list, the only list that has the field `before`.
       const gate = new Gate();
       around(ListBallots, 'propose', async (propose, given) => {
         if (given[1]?.before !== undefined) await gate.pass();
@@ -206,9 +221,13 @@ const CASES: readonly Case[] = [
     zones: 'aaa',
     setting: { spares: 1 },
     async scene(sim) {
+      // n4 joins while n3 is declared dead (`absent`). The key `moving` passes from n3 to n4, and
+      // the key `staying` keeps its replicas. n3 must discard its whole stage, so it has to get the
+      // record of `staying` back from the others.
       const change = { ...adding('n4', 'a'), absent: ['n3'] };
-      const roster = applyChange(sim.list, change, 0);
+      const roster = applyChange(sim.list, change, /* version */ 0);
       const [moving, staying] = [findKey(roster, 'n1 n2 n4'), findKey(roster, 'n1 n2 n3')];
+      // n2 neither votes nor accepts the record of `staying`.
       const { writes } = refusals();
       writes.add(`n2 ${staying}`);
       holdBack(sim, 'stage', 'n2');
@@ -229,8 +248,11 @@ const CASES: readonly Case[] = [
     zones: 'aaa',
     setting: { spares: 1 },
     async scene(sim) {
+      // As above, but the loss spreads over two stages. n3 discards the first because of `moving`,
+      // and so loses the partition of `shared`. That discards the second stage, which has
+      // `staying`.
       const change = { ...adding('n4', 'a'), absent: ['n3'] };
-      const roster = applyChange(sim.list, change, 0);
+      const roster = applyChange(sim.list, change, /* version */ 0);
       const [moving, shared] = [findKey(roster, 'n1 n2 n4'), findKey(roster, 'n1 n2 n3')];
       const staying = findKey(roster, 'n1 n2 n3', shared);
       const { writes } = refusals();
@@ -239,7 +261,7 @@ const CASES: readonly Case[] = [
       const releases = holdBack(sim, 'release', 'n3');
       const transactions = [
         transactionOf(sim, { [moving]: 'new', [shared]: 'new' }),
-        transactionOf(sim, { [neighborOf(shared)]: 'new', [staying]: 'new' }),
+        transactionOf(sim, { [otherKeyInPartitionOf(shared)]: 'new', [staying]: 'new' }),
       ];
       const results = await Promise.all(transactions.map((one) => commit(sim, 'n1', one)));
       expect(results).toEqual(['applied', 'applied']);
@@ -265,7 +287,8 @@ const CASES: readonly Case[] = [
     name: 'a rescue in which the other survivor is being rebuilt',
     zones: 'abcde',
     async scene(sim) {
-      // Once the members have changed, a node takes part in a rescue before it has its data.
+      // A node takes part in a rescue before it has its data only if the member list has changed at
+      // least once. Any change will do.
       await sim.change({ kind: 'zone', id: 'n5', zone: 'f', absent: [] });
       const resume = await commitUnreleased(sim, transactionOf(sim, NEW), 'n1 n2 n3 n4 n5');
       sim.wipe('n2');
@@ -288,6 +311,7 @@ const CASES: readonly Case[] = [
       return readEventually(sim);
     },
     defect: 'stages are used with an even number of replicas',
+    // Always finds a route for stages. Any key hash will do, because both nodes hold all keys.
     plant: () =>
       around(StagedCommits, 'chooseRoute', (_, __, self) =>
         routeOf(self['context'].routes(), 0 as KeyHash),
@@ -299,15 +323,16 @@ const CASES: readonly Case[] = [
     zones: 'abc',
     setUp: () =>
       around(SimNode, 'start', (start, _, machine) => {
+        // A node's first start, before it has any links, is with a version that lacks stages.
         if (machine.links === undefined) machine.knows = WITHOUT_STAGES;
         start();
       }),
     async scene(sim) {
-      await install(sim, KNOWN_FEATURES);
+      await installVersion(sim, KNOWN_FEATURES);
       await commitWithoutRelease(sim);
-      // The earlier release does not read stages.
+      // The earlier version does not load stages from disk.
       around(StageTable, 'reset', () => {});
-      await install(sim, WITHOUT_STAGES);
+      await installVersion(sim, WITHOUT_STAGES);
       return readEventually(sim);
     },
     defect: 'replicas vote as soon as they are upgraded',
@@ -348,7 +373,8 @@ test('if a survivor loses its disk during a rescue, --trust-folder completes the
     resume();
     const n2 = sim.machine('n2');
     await sim.until(() => n2.node?.replica.servingState.reason.includes('--trust-folder') === true);
-    n2.crash(false);
+    n2.crash(/* power failure */ false);
+    // Restart n2 with --trust-folder.
     n2.seeded = { trustFolder: true };
     n2.start();
     await sim.untilChangeEnds();

@@ -1,10 +1,18 @@
 // Reads must go on while no disk can be written. A replica that knows that a stage has committed
 // therefore serves its records from memory, without waiting for the release. The tests of a
 // *salvage* check the scan of `kvctl export --salvage`, which repairs nothing and skips undecided
-// stages.
+// stages. A request with the `zone` a, b or c prefers n1, n2 or n3 as its coordinator.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
+//   checks that `a` is `old`, and sets both keys to `new`.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk. `sim.store` writes a record directly to the
+//   given replicas.
 
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -29,6 +37,14 @@ import {
   type Transaction,
 } from './scenes.js';
 
+/** Fits in a stage, whose limit is 1 MiB. */
+const LARGE_VALUE_BYTES = 900_000;
+const SLOW_READ_MS = 150;
+/** Long enough for a replica to handle a call, or to find a damaged record. */
+const NOTICE_MS = 10;
+/** Advances the clock, so that the next version is later than all earlier ones. */
+const CLOCK_TICK_MS = 2;
+
 const FAULTS = {
   'are full': (sim) => ALL.forEach((id) => (sim.machine(id).disk.full = true)),
   hang: (sim) => ALL.forEach((id) => (sim.machine(id).disk.hangs = 'writes')),
@@ -45,7 +61,7 @@ async function commitThenFail(
   await sim.until(() => releases.calls.length === 3);
   fault(sim);
   void releases.deliver();
-  await sim.sleep(10);
+  await sim.sleep(NOTICE_MS);
 }
 
 async function listOf(entries: ReturnType<typeof scanEntries<string>>): Promise<string[]> {
@@ -54,10 +70,10 @@ async function listOf(entries: ReturnType<typeof scanEntries<string>>): Promise<
   return lines;
 }
 
-/** Delays each read of one key on this node's replica. */
+/** Delays every single-key read on this node's replica. */
 function slowReads(sim: SimCluster, id: string): void {
   around(LocalReplica, 'read', (start, given, { nodeId }) =>
-    nodeId === id ? void sim.sleep(150).then(() => start(...given)) : start(...given),
+    nodeId === id ? void sim.sleep(SLOW_READ_MS).then(() => start(...given)) : start(...given),
   );
 }
 
@@ -68,7 +84,7 @@ describe.each(Object.entries(FAULTS))('while all disks %s', (_, fault) => {
     onNodes('abc', async (sim) => {
       const kv = await sim.connect();
       for (const key of 'bdf') await sim.store(ALL, key, 'old');
-      await sim.sleep(2);
+      await sim.sleep(CLOCK_TICK_MS);
       const writes = { a: 'new', b: undefined, c: 'new', d: 'new', g: 'new' };
       await commitThenFail(sim, transactionOf(sim, writes), fault);
       const expected = ['a=new', 'c=new', 'd=new', 'f=old', 'g=new'];
@@ -94,6 +110,7 @@ describe.each(Object.entries(FAULTS))('while all disks %s', (_, fault) => {
         queueMicrotask(() => ALL.forEach((id) => void sim.store([id], 'a', 'later')));
       });
       const [write] = sim.node('n1').replica.stages.list()[0]?.writes ?? [];
+      // `isSuperseded` confirms that the later write to `a` did share the batch of n1's release.
       expect([write?.isSuperseded, await read(sim, 'n1', KEYS)]).toEqual([true, NEW]);
     }));
 });
@@ -105,9 +122,9 @@ test('a page ends early if staged values would make it exceed its size limit', (
     const releases = holdBack(sim, 'release');
     pauseRecovery();
     for (const key of keys)
-      expect(await commit(sim, 'n1', transactionOf(sim, { [key]: key.repeat(900_000) }))).toBe(
-        'applied',
-      );
+      expect(
+        await commit(sim, 'n1', transactionOf(sim, { [key]: key.repeat(LARGE_VALUE_BYTES) })),
+      ).toBe('applied');
     await sim.until(() => releases.calls.length === 3 * keys.length);
     FAULTS['are full'](sim);
     await releases.deliver();
@@ -115,19 +132,22 @@ test('a page ends early if staged values would make it exceed its size limit', (
     const found = await listOf(kv.scan({ zone: 'a' }));
     // Each line is `a=aaa...`: two characters more than the value.
     expect(found.map((line) => `${line.slice(0, 3)} ${line.length}`)).toEqual(
-      keys.map((key) => `${key}=${key} 900002`),
+      keys.map((key) => `${key}=${key} ${LARGE_VALUE_BYTES + 2}`),
     );
+    // The scan has needed at least one page per value.
     expect(scan.mock.calls.length).toBeGreaterThanOrEqual(keys.length);
   }));
 
 test('a replica still serves a committed stage after reopening its store for several failed syncs', () =>
   onNodes('abc', async (sim) => {
+    // With a `failureChance` of 1, a disk rejects every batch, and stores none of it.
     around(SimDisk, 'commit', (write, given, disk) =>
       disk.failureChance === 1 ? Promise.reject(new StoreError('failed', 'EIO')) : write(...given),
     );
     await commitThenFail(sim, await setUpUpdate(sim), () =>
       ALL.forEach((id) => (sim.machine(id).disk.failureChance = 1)),
     );
+    // A replica calls `reset` to reload its stages each time that it reopens its store.
     const reset = vi.spyOn(sim.node('n1').replica.stages, 'reset');
     await sim.until(() => reset.mock.calls.length > 2);
     await sim.until(() => ALL.every((id) => sim.node(id).replica.problem === undefined));
@@ -154,7 +174,7 @@ test('a salvage waits for a slow replica rather than save an older value', () =>
     const kv = await sim.connect();
     await sim.store(ALL, 'a', 'old');
     await sim.store(['n1', 'n3'], 'a', 'acknowledged');
-    sim.machine('n3').crash(true);
+    sim.machine('n3').crash(/* power failure */ true);
     FAULTS['are full'](sim);
     slowReads(sim, 'n1');
     expect(await salvage(kv.with({ zone: 'b' }))).toEqual(['a=acknowledged']);
@@ -165,14 +185,15 @@ test('a salvage that waits for a slow replica does not wait for its undecided st
     const kv = await sim.connect();
     await sim.store(ALL, 'a', 'old');
     await sim.store(['n1', 'n3'], 'a', 'acknowledged');
-    await sim.sleep(2);
+    await sim.sleep(CLOCK_TICK_MS);
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'undecided' }));
-    sim.machine('n1').crash(true);
+    sim.machine('n1').crash(/* power failure */ true);
     FAULTS['are full'](sim);
     resume();
     slowReads(sim, 'n3');
     const scan = vi.spyOn(ScanOperation.prototype, 'start');
     expect(await salvage(kv.with({ zone: 'b' }))).toEqual(['a=acknowledged']);
+    // The first attempt has succeeded, so the SDK has not had to retry the scan.
     expect(scan).toHaveBeenCalledOnce();
   }));
 
@@ -183,10 +204,10 @@ test.each(['older', 'absent'])(
       const kv = await sim.connect();
       if (stale === 'older') await sim.store(ALL, 'a', 'old');
       await sim.store(['n1', 'n2'], 'a', 'acknowledged');
-      sim.machine('n2').crash(true);
+      sim.machine('n2').crash(/* power failure */ true);
       FAULTS['are full'](sim);
       sim.damage('n1', 'a');
-      await sim.sleep(10);
+      await sim.sleep(NOTICE_MS);
       for (const zone of 'ac')
         await expect(salvage(kv.with({ zone }))).rejects.toMatchObject({ code: 'RECORD_CORRUPT' });
     }),
@@ -198,14 +219,15 @@ test('a salvage saves a damaged record from the replicas that agree on it', () =
     await sim.store(ALL, 'a', 'value');
     FAULTS['are full'](sim);
     sim.damage('n1', 'a');
-    await sim.sleep(10);
+    await sim.sleep(NOTICE_MS);
     for (const zone of 'abc') expect(await salvage(kv.with({ zone }))).toEqual(['a=value']);
   }));
 
-test('a salvage does not wait for the decision of an intent that one replica has', () =>
+test('a salvage does not wait for the decision of an intent that one replica lacks', () =>
   onNodes('abc', async (sim) => {
     const kv = await sim.connect();
     const update = await setUpUpdate(sim);
+    // The commit uses intents, and pauses once they are placed. n3 refuses the intent for `a`.
     const gate = pauseBeforeDecision();
     refusals().writes.add('n3 a');
     void commit(sim, 'n1', update);
@@ -229,7 +251,7 @@ test('a salvage saves everything but an undecided transaction, from the newest r
     const kv = await sim.connect();
     await sim.store(['n1', 'n3'], 'missed by n2', 'value');
     const resume = await commitUnreleased(sim, await setUpUpdate(sim));
-    sim.machine('n1').crash(true);
+    sim.machine('n1').crash(/* power failure */ true);
     FAULTS['are full'](sim);
     resume();
     await expect(listOf(kv.scan())).rejects.toThrow('waiting for a transaction');

@@ -1,9 +1,19 @@
 // Every transaction gets exactly one outcome, and an acknowledged commit stays committed, when its
 // coordinator dies, it is retried, or it competes with other transactions.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`. `testSafeguard` runs a scene twice, the
-// second time with a planted defect (safeguards.ts).
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
+//   checks that `a` is `old`, and sets both keys to `new`.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commit` and `outcomeOf` (a query that forces a decision) yield `applied`, `lost` (a check
+//   failed) or `never` (aborted).
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
+//   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
+// - `testSafeguard` runs `play` twice, the second time with a planted defect.
 
 import { describe, expect, test } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
@@ -42,6 +52,13 @@ import {
   valueOn,
 } from './scenes.js';
 
+/** Advances the clock, so that the next version is later than all earlier ones. */
+const CLOCK_TICK_MS = 2;
+/** Long enough for the calls in flight to arrive and be stored. */
+const DELIVERY_MS = 10;
+/** Long enough for all replicas that get a stage to store it. */
+const VOTING_MS = 15;
+
 describe('if the coordinator dies', () => {
   test.each([
     // n1 is the coordinator. The stage commits only if the surviving voters are a majority.
@@ -64,9 +81,9 @@ describe('if the coordinator dies', () => {
           holdBack(sim, 'release'),
         ];
         void commit(sim, 'n1', update);
-        await sim.sleep(15);
+        await sim.sleep(VOTING_MS);
         expect(stagedOn(sim)).toBe(voters);
-        sim.machine('n1').crash(true);
+        sim.machine('n1').crash(/* power failure */ true);
         for (const calls of held) calls.stop();
         expect(await read(sim, 'n2', KEYS)).toEqual(values);
         await sim.until(() => ['', 'n1'].includes(stagedOn(sim)));
@@ -79,7 +96,7 @@ describe('if the coordinator dies', () => {
   test.each(['n2 n3', 'n1 n3'])('before its release reaches %s, the commit stands', (ids) =>
     onNodes('abc', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim), ids);
-      sim.machine('n1').crash(true);
+      sim.machine('n1').crash(/* power failure */ true);
       resume();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }),
@@ -90,7 +107,7 @@ describe('if the coordinator dies', () => {
       holdBack(sim, 'stage', 'n3');
       const held = [holdBack(sim, 'accept', 'n3'), holdBack(sim, 'release')];
       expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
-      sim.machine('n1').crash(true);
+      sim.machine('n1').crash(/* power failure */ true);
       expect(stagedOn(sim)).toBe('n1 n2');
       for (const calls of held) calls.stop();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
@@ -99,13 +116,13 @@ describe('if the coordinator dies', () => {
   test('together with a second node of five, the commit stands', () =>
     onNodes('abcde', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n1 n2 n3 n4 n5');
-      for (const id of ['n1', 'n2']) sim.machine(id).crash(true);
+      for (const id of ['n1', 'n2']) sim.machine(id).crash(/* power failure */ true);
       resume();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }));
 });
 
-/** A planted defect: the matching rounds do not see the stages that promises report. */
+/** A planted defect: the matching Paxos rounds do not see the stages that promises report. */
 function hideStages(matches: (round: Round) => boolean = () => true): void {
   around(Round, 'onPrepared', (onPrepared, [slot, response], round) =>
     onPrepared(
@@ -121,7 +138,7 @@ testSafeguard('an acknowledged commit survives a power failure of all nodes', {
   play: () =>
     onNodes('abc', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim));
-      for (const id of ALL) sim.machine(id).crash(true);
+      for (const id of ALL) sim.machine(id).crash(/* power failure */ true);
       resume();
       for (const id of ALL) sim.machine(id).start();
       return readSettled(sim);
@@ -142,7 +159,7 @@ testSafeguard('a query for the outcome finds a commit that exists only as stages
       return [outcome, await readSettled(sim)];
     }),
   expected: ['applied', NEW],
-  defect: 'a guarded round goes on despite a stage',
+  defect: 'both the promises and the accepts of a guarded round ignore stages',
   plant() {
     hideStages(({ isGuarded }) => isGuarded);
     hideStagesFromGuards();
@@ -157,7 +174,7 @@ test('kv.outcome reports the version of a commit that exists only as stages', ()
     holdBack(sim, 'release');
     const accepts = holdBack(sim, 'accept');
     const result = await kv.transaction().put('a', 'new').put('b', 'new').commit();
-    await sim.sleep(10);
+    await sim.sleep(DELIVERY_MS);
     accepts.stop();
     expect(stagedOn(sim)).toBe('n1 n2 n3');
     const version = result.committed && result.version;
@@ -174,13 +191,15 @@ testSafeguard(
         const releases = holdBack(sim, 'release');
         const accepts = holdBack(sim, 'accept');
         expect(await commit(sim, 'n1', update)).toBe('applied');
-        await sim.sleep(10);
+        await sim.sleep(DELIVERY_MS);
         accepts.stop();
         // A key in doubt cannot be read without a round, so this forces one.
-        for (const id of ALL) await promiseOn(sim, id, update, true);
-        const scope = { deadlineMs: sim.deadlineOn('n2'), traceparent: NO_BYTES };
-        await sim.node('n2').coordinator.transactions.decisions.read(update.decisionKey, scope);
-        await sim.sleep(10);
+        for (const id of ALL) await promiseOn(sim, id, update, /* isInDoubt */ true);
+        const readOptions = { deadlineMs: sim.deadlineOn('n2'), traceparent: NO_BYTES };
+        await sim
+          .node('n2')
+          .coordinator.transactions.decisions.read(update.decisionKey, readOptions);
+        await sim.sleep(DELIVERY_MS);
         await releases.deliver();
         return [await readSettled(sim), await outcomeOf(sim, 'n3', update)];
       }),
@@ -200,6 +219,7 @@ function promiseOn(
   { id, decisionKey: key }: Transaction,
   isInDoubt = false,
 ): Promise<void> {
+  // Just above the transaction id, which is the ballot of the coordinator's own release.
   const ballot = encodeVersion({ ...id, logical: 1 });
   return sim.node(on).replica.promiseTransfer.install([{ key, ballot, isInDoubt }]);
 }
@@ -210,11 +230,11 @@ test('a replica keeps its stage if a promise blocks the release, and recovers th
     const resume = pauseRecovery();
     const [releases, accepts] = [holdBack(sim, 'release'), holdBack(sim, 'accept')];
     expect(await commit(sim, 'n1', update)).toBe('applied');
-    await sim.sleep(10);
+    await sim.sleep(DELIVERY_MS);
     for (const id of ['n2', 'n3']) await promiseOn(sim, id, update);
     await releases.deliver();
     expect([stagedOn(sim), valueOn(sim, 'n2', 'a')]).toEqual(['n2 n3', 'old']);
-    sim.machine('n1').crash(true);
+    sim.machine('n1').crash(/* power failure */ true);
     accepts.stop();
     resume();
     await sim.until(() => stagedOn(sim) === '');
@@ -228,7 +248,10 @@ describe('a retry', () => {
   test('of a staged commit reports success and writes nothing, even if its check would now fail', () =>
     onNodes('abc', async (sim) => {
       const update = await setUpUpdate(sim);
-      (await commitUnreleased(sim, update))();
+      const resume = await commitUnreleased(sim, update);
+      resume();
+      // `fresh: false` marks a request as a retry. The first retry finds `a` changed, so its check
+      // would fail. The second finds the old values restored, so it could write again.
       expect(await commit(sim, 'n2', update, { fresh: false })).toBe('applied');
       expect(await commit(sim, 'n3', transactionOf(sim, { a: 'old', b: 'old' }))).toBe('applied');
       expect(await commit(sim, 'n2', update, { fresh: false })).toBe('applied');
@@ -284,10 +307,13 @@ testSafeguard(
         holdBack(sim, 'stage', 'n3');
         const [accepts, releases] = [holdBack(sim, 'accept'), holdBack(sim, 'release')];
         const result = commit(sim, 'n1', update);
+        // n1 sends its decision to all three nodes: as an accept, or with the defect as a release.
         await sim.until(() => accepts.calls.length + releases.calls.length === 3);
         expect(stagedOn(sim)).toBe('n1 n2');
         accepts.stop();
         releases.stop();
+        // n2 refuses calls for the decision's key. So the query's round sees only n1's stage, which
+        // is no majority, and aborts.
         const { all: refusing } = refusals();
         refusing.add('n2 decision');
         expect(await outcomeOf(sim, 'n3', update)).toBe('never');
@@ -313,6 +339,7 @@ testSafeguard(
           commit(sim, 'n1', transactionOf(sim, { a: 'new' }, { b: 'old' })),
           commit(sim, 'n2', transactionOf(sim, { b: 'new' }, { a: 'old' })),
         ];
+        // Two transactions, with three replicas each.
         await sim.until(() => stages.calls.length === 6);
         await stages.deliver();
         return (await Promise.all(results)).map(String).sort();
@@ -324,17 +351,24 @@ testSafeguard(
   },
 );
 
+function delayAllLinks(sim: SimCluster, { ms }: { ms: number }): void {
+  const hosts = [0, 1, 2];
+  for (const from of hosts) for (const to of hosts) sim.world.network.delay(from, to, ms);
+}
+
 test('three coordinators that split the votes fall back to intents, and one of them commits', () =>
   onNodes('abc', async (sim) => {
+    // The result of each coordinator's vote. `refused` makes it fall back to intents.
     const verdicts: Promise<string>[] = [];
     around(StageVotes, 'collect', (collect) => (verdicts[verdicts.length] = collect()));
-    for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) sim.world.network.delay(from, to, 2);
+    // With a delay, each replica gets its own node's stage first, and refuses the other two.
+    delayAllLinks(sim, { ms: 2 });
     const results = await Promise.all(
       ALL.map((id) => commit(sim, id, transactionOf(sim, { a: id, b: id }, { a: undefined }))),
     );
     expect(await Promise.all(verdicts)).toEqual(['refused', 'refused', 'refused']);
     const winners = ALL.filter((_, index) => results[index] === 'applied');
-    // The two keys give two values, so this also asserts that there is exactly one winner.
+    // Both keys hold the winner's node id. The lengths match only if there is exactly one winner.
     expect(await readSettled(sim)).toEqual([...winners, ...winners]);
   }));
 
@@ -345,7 +379,7 @@ testSafeguard(
       onNodes('abc', async (sim) => {
         const update = await setUpUpdate(sim);
         await sim.store(['n2', 'n3'], 'a', 'missed');
-        await sim.sleep(2);
+        await sim.sleep(CLOCK_TICK_MS);
         return [await commit(sim, 'n1', update), await readSettled(sim)];
       }),
     expected: ['lost', ['missed', 'old']],
@@ -357,14 +391,17 @@ testSafeguard(
 
 test('a plain write with an older version is not lost if a stage only checks its key', () =>
   onNodes('abc', async (sim) => {
+    // Only the id is used, as a version between those of the old values and of the stage.
     const { id: version } = await setUpUpdate(sim);
-    await sim.sleep(2);
-    (await commitUnreleased(sim, transactionOf(sim, { a: 'new' }, { b: 'old' })))();
+    await sim.sleep(CLOCK_TICK_MS);
+    const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }, { b: 'old' }));
+    resume();
     const { code } = await execute(
       sim,
       'n2',
       'put',
       Buffer.from('b'),
+      // `version` overrides the time 0.
       recordAt('b', 'put', 0, { version }),
     );
     expect([code, await readSettled(sim)]).toEqual([undefined, ['new', 'put']]);
@@ -375,6 +412,7 @@ test.each([3_600_000, -3_600_000])(
   (skewMs) =>
     onNodes('abc', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n3');
+      // n3 must release its stage although its clock is an hour off.
       sim.machine('n3').clock.setSkew(skewMs);
       await sim.until(() => sim.node('n3').clockWatch.quarantined());
       resume();
@@ -386,7 +424,7 @@ test('after the network slows down, replicas soon stop recovering the stages of 
   onNodes('abc', async (sim) => {
     let recoveries = 0;
     around(StageRecovery, 'recover', (recover, given) => (recoveries++, recover(...given)));
-    for (const from of [0, 1, 2]) for (const to of [0, 1, 2]) sim.world.network.delay(from, to, 30);
+    delayAllLinks(sim, { ms: 30 });
     for (let i = 0; i < 20; i++) {
       // The first ten commits let the replicas learn the new response times.
       if (i === 10) recoveries = 0;

@@ -1,9 +1,20 @@
-// The decision of a staged commit is a tombstone, and replicas refuse records below their horizon.
-// So tombstone GC must not pass a stage, and no replica may vote below its horizon.
+// The decision of a staged commit is stored as a tombstone, which tombstone GC drops once the
+// horizon has passed it. Replicas also refuse records below their horizon. So a horizon must not
+// pass a stage, and no replica may vote below its horizon.
 //
-// The tests run on the simulated nodes n1, n2 and n3. scenes.ts explains the helpers, and commit
-// results such as `never`. `testSafeguard` runs a scene twice, the second time with a planted
-// defect (safeguards.ts).
+// - `withSimCluster(3)` simulates n1, n2 and n3 in virtual time.
+// - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
+//   checks that `a` is `old`, and sets both keys to `new`.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commit` and `outcomeOf` (a query that forces a decision) yield `applied`, `never` (aborted) or
+//   `none` (an error, without effect).
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
+//   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
+// - `testSafeguard` runs `play` twice, the second time with a planted defect.
 
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -18,7 +29,7 @@ import { around } from '../transactions/interference.js';
 import {
   ALL,
   KEYS,
-  neighborOf,
+  neighborOf as otherKeyInPartitionOf,
   NEW,
   OLD,
   outcomeOf,
@@ -36,6 +47,7 @@ import {
   transactionOf,
 } from './scenes.js';
 
+/** Tombstone GC runs twice a second, and drops tombstones that are older than two seconds. */
 const QUICK_GC = { horizonEveryMs: 500, horizonLagMs: 2_000, antiEntropyMs: 500 };
 
 /**
@@ -55,8 +67,8 @@ function hasRecord(sim: SimCluster, key: Uint8Array): boolean {
  * deleted key.
  */
 async function leaveTombstone(sim: SimCluster, key: string): Promise<Uint8Array> {
-  await sim.store(ALL, neighborOf(key), undefined);
-  return Buffer.from(neighborOf(key));
+  await sim.store(ALL, otherKeyInPartitionOf(key), undefined);
+  return Buffer.from(otherKeyInPartitionOf(key));
 }
 
 testSafeguard(
@@ -68,12 +80,15 @@ testSafeguard(
         giveUpOnStages();
         const resume = await commitUnreleased(sim, update);
         expect(await outcomeOf(sim, 'n1', update)).toBe('applied');
+        // The query has stored the decision. After many runs of GC, n2 has promised a horizon above
+        // the stage. A promise is only the first step of agreeing on a horizon.
         await sim.sleep(6_000);
         const { promised } = sim
           .node('n2')
-          .replica.horizons.of(partitionOf(hashKey(update.firstKey, false)));
+          .replica.horizons.of(partitionOf(hashKey(update.firstKey, /* keyGroups */ false)));
         expect(horizonVersion(promised).wallMs).toBeGreaterThan(update.id.wallMs);
         resume();
+        // After the release, a second transaction checks that both new values are there.
         await sim.sleep(1_000);
         return commit(sim, 'n1', transactionOf(sim, { a: 'later' }, { a: 'new', b: 'new' }));
       }),
@@ -93,11 +108,14 @@ testSafeguard('tombstone GC keeps the decision of a commit by a majority while i
       holdBack(sim, 'stage', 'n3');
       const releases = holdBack(sim, 'release');
       expect(await commit(sim, 'n1', update)).toBe('applied');
-      sim.machine('n1').crash(true);
+      // The restart makes n1 forget the decision in its memory, so that only the tombstone has it.
+      sim.machine('n1').crash(/* power failure */ true);
       sim.machine('n1').start();
+      // Ample time for GC to drop the decision, if it wrongly could.
       await sim.sleep(8_000);
       expect(stagedOn(sim)).toBe('n1 n2');
-      sim.machine('n1').crash(false);
+      // Without n1, recovery finds only one stage, and would abort if the decision were gone.
+      sim.machine('n1').crash(/* power failure */ false);
       releases.stop();
       resume();
       return read(sim, 'n2', KEYS);
@@ -115,6 +133,7 @@ test.each(KEYS)('tombstone GC in the partition of the staged key %s waits for th
     const resume = await commitUnreleased(sim, update);
     const tombstone = await leaveTombstone(sim, key);
     const unrelated = await leaveTombstone(sim, 'c');
+    // GC works in the partition of `c`, which has no stage. Give it a few more runs after that.
     await sim.until(() => !hasRecord(sim, unrelated));
     await sim.sleep(2_000);
     expect(hasRecord(sim, tombstone)).toBe(true);

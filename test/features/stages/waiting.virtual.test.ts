@@ -1,17 +1,23 @@
-// Measures how long staged commits take, and how long other requests wait for stages.
+// Measures how long staged commits take, and how long other requests wait for stages. A client with
+// the `zone` a, b or c prefers n1, n2 or n3 as its coordinator, and `contentsOf` scans all keys.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `commitUnreleased` commits through n1, but all nodes, or the given ones, keep the stage. It
+//   pauses recovery (the settling of abandoned stages), and returns the function that resumes it.
+// - `stagedOn` lists the nodes with a stage on disk.
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
-import { KINDS } from '../../sim/tests/pauses.js';
+import { KINDS as PAUSE_LIMITS } from '../../sim/tests/pauses.js';
 import type { SimNode } from '../../sim/world/node.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { WatchRecorder } from '../watch/watch-recorder.js';
 import { commit, commitUnreleased, onNodes, read, stagedOn, transactionOf } from './scenes.js';
 
+/** A read that is faster than this has not waited for a stage to be decided. */
+const NO_DELAY_MS = 30;
 const ROUND_TRIP_MS = 20;
 
 /** Returns the virtual milliseconds until `work` is done. */
@@ -52,7 +58,7 @@ async function keepCommitting(sim: SimCluster, ...keys: string[]): Promise<void>
 }
 
 const FAULTS = {
-  down: (machine) => machine.crash(true),
+  down: (machine) => machine.crash(/* power failure */ true),
   frozen: (machine) => machine.pause(),
   'cut off': ({ id }, sim) => cutOff(sim, id),
   'unable to sync': ({ disk }) => void (disk.hangs = 'writes'),
@@ -61,6 +67,7 @@ const FAULTS = {
 /** Puts the nodes `ROUND_TRIP_MS` apart, and lets them measure their response times. */
 async function spreadOut(sim: SimCluster): Promise<void> {
   for (const id of ['n2', 'n3']) setRoundTrip(sim, id, ROUND_TRIP_MS);
+  // Twenty reads through each node provide the samples.
   const keys = Array.from('abcdefghijklmnopqrst');
   await Promise.all(sim.world.nodes.map(({ id }) => read(sim, id, keys, { level: 'ALL' })));
 }
@@ -88,9 +95,11 @@ test.each(
 
     fault(sim.machine('n3'), sim);
     const [first, ...rest] = await countRoundTrips(sim, 15);
-    // Only the first commit waits for the missing vote.
+    // Only the first commit waits for the missing vote, for one more round trip. Not even that
+    // commit waits if n3 is down, because its connection is closed.
     expect([first, new Set(rest)]).toEqual([name === 'down' ? 2 : 3, new Set([2])]);
 
+    // End the fault, and let the nodes reconnect.
     sim.world.heal(sim.world.network.stream);
     await sim.sleep(500);
     await spreadOut(sim);
@@ -107,6 +116,7 @@ test('a node that is cut off with an undecided stage returns the old value at ON
     // Otherwise the SDK would turn to the other nodes.
     for (const id of ['n1', 'n2']) sim.machine(id).pause();
     resume();
+    // Read at once, and again after recovery has been failing for a while.
     for (const pauseMs of [0, 300, 3_000]) {
       await sim.sleep(pauseMs);
       const reading = Promise.all([
@@ -114,7 +124,7 @@ test('a node that is cut off with an undecided stage returns the old value at ON
         kv.get('a'),
         contentsOf(kv),
       ]);
-      expect(await measureMs(sim, reading)).toBeLessThan(30);
+      expect(await measureMs(sim, reading)).toBeLessThan(NO_DELAY_MS);
       expect(await reading).toEqual([['old'], 'old', { a: 'old' }]);
     }
     expect(stagedOn(sim)).toBe('n3');
@@ -136,6 +146,7 @@ test.each<[string, number, (kv: Kv<string>) => Promise<unknown>]>([
     // The two streams of commits alternate, so that a scan's range always has a stage.
     await sim.sleep(ROUND_TRIP_MS / 2);
     void keepCommitting(sim, 'b');
+    // Five samples, mostly through other nodes than the busy n1.
     const zones = Array.from('abcbc');
     let totalMs = 0;
     for (const zone of zones) {
@@ -155,6 +166,7 @@ test.each(Object.entries(FAULTS))(
       async (sim) => {
         const kv = (await sim.connect()).with({ zone: 'b' });
         const seen = new WatchRecorder(kv.watch({ from: 'now' }));
+        // Let the watch start. Then run four streams of commits, so that the fault leaves stages.
         await sim.sleep(1_000);
         for (const key of 'abcd') void keepCommitting(sim, key, `${key}2`);
         await sim.sleep(10);
@@ -170,7 +182,8 @@ test.each(Object.entries(FAULTS))(
             sim.until(() => seen.lines.includes('last=new')),
           ].map((work) => measureMs(sim, work)),
         );
-        expect(Math.max(...pauses)).toBeLessThan(KINDS.get.boundMs);
+        // The same limit as the simulation sets for a get while a node fails.
+        expect(Math.max(...pauses)).toBeLessThan(PAUSE_LIMITS.get.boundMs);
       },
       { antiEntropyMs: 1_000 },
     ),
@@ -190,6 +203,7 @@ test.each([
       return keys;
     };
     expect(await keysOf(1)).toEqual([first]);
+    // The fourth key from either end is the staged `m`. The scan must wait for it, not skip it.
     const longer = keysOf(4);
     await sim.sleep(100);
     resume();

@@ -2,8 +2,12 @@
 // feeder compares its records with those of another replica. A stage is not a record yet, so both
 // the comparison and the start of a watch must wait for stages.
 //
-// `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. scenes.ts
-// explains the helpers, and commit results such as `never`.
+// - `onNodes('abc')` simulates n1, n2 and n3, one node per zone letter, in virtual time.
+// - `transactionOf(sim, writes, checks)` builds a transaction. Undefined means deleted or absent.
+// - `pauseRecovery` keeps replicas from settling abandoned stages.
+// - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
+//   held calls on, and `stop()` only lets later calls pass.
+// - `stagedOn` lists the nodes with a stage on disk.
 
 import { describe, expect, test, vi } from 'vitest';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
@@ -24,6 +28,8 @@ describe.each(['the feeder', 'the replica that the feeder compares with'])(
         'abc',
         async (sim) => {
           const seen = new WatchRecorder((await sim.connect()).watch({ from: 'now' }));
+          // Let the watch start, and choose its feeder. `seen.lines` lists its changes as
+          // `key=value`.
           await sim.sleep(1_000);
           await sim.until(() => sim.feeders.length === 1);
           const feeder = sim.feeders[0]?.id ?? '';
@@ -32,17 +38,17 @@ describe.each(['the feeder', 'the replica that the feeder compares with'])(
           if (hasDefect)
             vi.spyOn(sim.node(holder).replica.stages, 'whenReleased').mockResolvedValue(undefined);
           const resume = pauseRecovery();
-          const lost = [holdBack(sim, 'stage', nonVoter), holdBack(sim, 'release')];
+          const held = [holdBack(sim, 'stage', nonVoter), holdBack(sim, 'release')];
           expect(await commit(sim, coordinator, transactionOf(sim, { a: 'new', b: 'new' }))).toBe(
             'applied',
           );
           const committedMs = sim.wallMs;
-          sim.machine(coordinator).crash(true);
+          sim.machine(coordinator).crash(/* power failure */ true);
           // Comparisons run meanwhile, while the stage is still undecided.
           await sim.sleep(2_500);
           expect(stagedOn(sim)).toBe([coordinator, holder].sort().join(' '));
           expect(sim.feeders.map(({ id }) => id)).toEqual([feeder]);
-          for (const calls of lost) calls.stop();
+          for (const calls of held) calls.stop();
           resume();
           await sim.until(() => seen.resolvedMs > committedMs);
           return seen.lines.sort();
@@ -70,6 +76,7 @@ function watchAfterCommit(): Promise<string[]> {
     const releases = holdBack(sim, 'release');
     await kv.transaction().put('a', 'before').commit();
     const seen = new WatchRecorder(kv.watch({ from: 'now' }));
+    // The watch reaches its feeder before the releases reach the three replicas.
     await sim.sleep(10);
     expect(await releases.deliver()).toHaveLength(3);
     await sim.until(() => seen.resolvedMs > 0);

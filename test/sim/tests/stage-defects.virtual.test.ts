@@ -1,3 +1,7 @@
+// Shows that the randomized simulation would notice bugs in staged commits. `findDefects` plants
+// each defect, and tries one seed after another until a *law* (a check of the run's history) fails.
+// `caughtAt` maps the name of each defect that was caught to that seed.
+
 import { expect, test } from 'vitest';
 import { STAGE_DEFECTS } from '../defects/stage-defects.js';
 import { findDefects } from './find-defects.js';

@@ -1,5 +1,7 @@
-// Staged commits on real node processes and real LevelDB folders, with injected disk faults. Stages
-// normally last milliseconds, so most tests patch the nodes to keep them (`keepStages`).
+// Staged commits on three real node processes (n1, n2, n3) and real LevelDB folders, with injected
+// disk faults. Stages normally last milliseconds, so most tests patch the nodes to keep them
+// (`keepStages`). Any later start of a node is without that patch, so the node then decides and
+// releases its stages.
 
 import { readdirSync, readFileSync, renameSync, statSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
@@ -19,27 +21,36 @@ import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 type Cluster = Awaited<ReturnType<typeof startOnFaultyDisks>>;
 
-const stream = createStream(1, 'stages');
+const random = createStream(/* seed */ 1, 'stages');
+const SMALL_VALUE_BYTES = 10;
+/** The exact size does not matter. */
+const LARGE_VALUE_BYTES = 20_010;
 /**
  * The values of `a` and `b`. The second is random and large, so that it fills most of the stage's
  * block on disk, and damage to that block hits a value.
  */
-const VALUES = [10, 20_010].map((length) => Uint8Array.from({ length }, () => stream.below(256)));
+const VALUES = [SMALL_VALUE_BYTES, LARGE_VALUE_BYTES].map((length) =>
+  Uint8Array.from({ length }, () => random.below(256)),
+);
 
-/** Preloaded into nodes, so that an acknowledged commit exists only as three stages. */
+/**
+ * A script that nodes preload, so that an acknowledged commit exists only as three stages: no
+ * release is sent, and no round on a decision ever ends.
+ */
 const WITHOUT_DECISIONS = `
 const folder = ${JSON.stringify(join(ROOT, 'dist/src/coordinator/'))};
 const { StageReleases } = await import(folder + 'transactions/stages/stage-releases.js');
-// Not even the coordinator's replica learns the decision, because the SDK may choose any node.
+// Releases to the coordinator's own replica are off too, so every node keeps its stage.
 StageReleases.prototype.add = StageReleases.prototype.send = () => {};
 (await import(folder + 'transactions/decision-rounds.js')).DecisionRounds.prototype.choose = () => new Promise(() => {});
-// On a slow machine, an overdue local read would make the commit use intents.
+// On a slow machine, the coordinator's read of its own replica could become overdue, and the commit
+// would then use intents instead of stages.
 (await import(folder + 'peers/hedge-policy.js')).HedgePolicy.prototype.isOverdue = () => false;
 `;
 
 async function listStageKeys(folder: string): Promise<Uint8Array[]> {
   const store = await openLevelStore(folder);
-  const stages = await loadStages(store, false);
+  const stages = await loadStages(store, /* keyGroups */ false);
   await store.close();
   return stages.map(({ key }) => stageKey(key));
 }
@@ -49,7 +60,7 @@ async function keepStages(cluster: Cluster): Promise<void> {
   const { nodes } = cluster;
   for (const node of nodes)
     await eventually(
-      'stages are finalized',
+      'the cluster has enabled staged commits',
       async () => (await node.status()).upgrade?.final.includes(STAGED_COMMITS_FEATURE) === true,
     );
   const preload = join(cluster.folder, 'without-decisions.mjs');
@@ -58,10 +69,11 @@ async function keepStages(cluster: Cluster): Promise<void> {
   for (const node of nodes)
     node.launch(`export NODE_OPTIONS='--import "${preload}"'; ${node.script}`);
   await cluster.ready();
+  // The SDK must not send a slow commit to a second coordinator as well.
   withoutHedging();
 }
 
-/** Commits, preferably through n1, and resolves to the request id. */
+/** Commits `VALUES`, preferably through n1 (zone z1), and resolves to the request id. */
 async function commitValues(cluster: Cluster): Promise<string> {
   await using kv = await connectTo(cluster);
   const { requestId } = await kv
@@ -79,17 +91,22 @@ async function killWithStages(cluster: Cluster): Promise<string> {
   const requestId = await commitValues(cluster);
   await Promise.all(cluster.nodes.map((node) => node.stop('SIGKILL')));
   for (const disk of cluster.disks) {
-    disk.losePower(stream);
+    disk.losePower(random);
     expect(await listStageKeys(disk.folder)).toHaveLength(1);
   }
   return requestId;
 }
 
+/**
+ * Checks that the commit has taken effect on all replicas, and that no stage is left. Stops the
+ * nodes in order to read their folders.
+ */
 async function expectCommitted(cluster: Cluster, requestId: string): Promise<void> {
   await using kv = await connectTo(cluster);
   expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
   expect(await kv.count('', { consistency: 'ALL' })).toBe(2);
   expect(await kv.getMany(['a', 'b'], { consistency: 'ALL' })).toEqual(VALUES);
+  // The status field `intents` counts all locked keys, including those of stages.
   for (const node of cluster.nodes)
     await eventually(
       'the stage is released',
@@ -110,6 +127,7 @@ test('a commit that exists only as stages survives if one log loses its end and 
   await using cluster = await startOnFaultyDisks(3);
   await keepStages(cluster);
   const [{ folder }] = cluster.disks;
+  // Find the current write-ahead log of n1, and note its size before the commit.
   const logs = readdirSync(folder).filter((name) => /^\d+\.log$/.test(name));
   const log = join(folder, logs.sort().at(-1) as string);
   const { size } = statSync(log);
@@ -120,7 +138,9 @@ test('a commit that exists only as stages survives if one log loses its end and 
 
   const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
   for (const node of [n1, n2]) node.launch();
-  await eventually('n2 waits for n3, or knows of the loss', async () => {
+  // Only n2 has the stage now. Start n3 once n2 has had the chance to abort wrongly: either its
+  // recovery says that it waits for n3 (`obstacle`), or n1 has logged that it lost writes.
+  await eventually('n2 waits for n3, or n1 knows of its loss', async () => {
     const status = await n2.status().catch(() => undefined);
     const isWaiting = status?.transactions?.obstacle.includes('bring back n3') === true;
     return isWaiting || n1.log.includes('replica.forgot');
@@ -129,8 +149,8 @@ test('a commit that exists only as stages survives if one log loses its end and 
   await expectCommitted(cluster, requestId);
 });
 
-/** Takes the folders of n2 and n3 away, so that these nodes become read-only. */
-function moveFolders({ disks }: Cluster): void {
+/** Renames the folders of n2 and n3. A running node that loses its folder becomes read-only. */
+function makeN2AndN3ReadOnly({ disks }: Cluster): void {
   for (const { folder } of disks.slice(1)) renameSync(folder, `${folder}.moved`);
 }
 
@@ -139,31 +159,34 @@ function keysOf(exported: string): string[] {
   return lines.map((line) => (JSON.parse(line) as { key: string }).key);
 }
 
-test('read-only nodes export a commit that they could not release', async () => {
+test('an export includes a commit even if two nodes become read-only right after it is acknowledged', async () => {
   await using cluster = await startOnFaultyDisks(3);
   await using kv = await connectTo(cluster);
   await kv.put('other', VALUES[0] as Uint8Array, { consistency: 'ALL' });
   await kv.transaction().put('a', Buffer.from('a')).put('b', Buffer.from('b')).commit();
-  moveFolders(cluster);
+  // The releases follow a moment after the acknowledgement, so n2 and n3 may still have the stage.
+  makeN2AndN3ReadOnly(cluster);
   const exported = await kvctlOk(['export', '--endpoints', cluster.endpoints.join()]);
   expect(keysOf(exported)).toEqual(['a', 'b', 'other']);
 });
 
-test('an export that waits for an undecided stage advises --salvage, which saves the rest', async () => {
+test('with an undecided stage, a backup fails and advises an export, which fails and advises --salvage, which saves the other keys', async () => {
   await using cluster = await startOnFaultyDisks(3);
   await keepStages(cluster);
   await using kv = await connectTo(cluster);
   await kv.put('other', VALUES[0] as Uint8Array, { consistency: 'ALL' });
   await commitValues(cluster);
-  moveFolders(cluster);
+  makeN2AndN3ReadOnly(cluster);
+  // Nobody can decide the stage now: n1 is down, and the others cannot store a decision.
   await cluster.node('n1').stop('SIGKILL');
-  const args = ['export', '--endpoints', cluster.endpoints.slice(1).join()];
+  const toN2AndN3 = ['--endpoints', cluster.endpoints.slice(1).join()];
+  const args = ['export', ...toN2AndN3];
   const failed = await kvctl(args);
   expect([failed.code === 0, failed.stdout]).toEqual([false, '']);
   expect(failed.stderr).toMatch(/^ {2}Try --salvage\. .*`kvctl doctor`\.$/m);
   const [salvaged, backup] = await Promise.all([
     kvctl([...args, '--salvage']),
-    kvctl(['backup', '-', '--give-up', '1s', ...args.slice(1)]),
+    kvctl(['backup', '-', '--give-up', '1s', ...toN2AndN3]),
   ]);
   expect([salvaged.code, keysOf(salvaged.stdout)]).toEqual([0, ['other']]);
   expect(salvaged.stderr).toMatch(/locked 2 keys on n2, 2 keys on n3.*OLD values.*kvctl explain/);
@@ -173,7 +196,7 @@ test('an export that waits for an undecided stage advises --salvage, which saves
 test('a node keeps its stage when it reopens its store after a failed sync', async () => {
   await using cluster = await startOnFaultyDisks(3);
   const requestId = await killWithStages(cluster);
-  const node = cluster.node();
+  const node = cluster.node('n1');
   node.launch();
   await eventually('n1 answers', () =>
     node.status().then(
@@ -181,12 +204,14 @@ test('a node keeps its stage when it reopens its store after a failed sync', asy
       () => false,
     ),
   );
+  // Fail the next sync of n1's log. n1 cannot release its stage before the other nodes start.
   cluster.disks[0].set({ kind: 'sync-once', files: '.log', value: constants.errno.EIO });
   await cluster.restart(cluster.nodes.slice(1));
   await eventually('n1 has reopened its store', () => node.log.includes('disk.recovered'));
   await expectCommitted(cluster, requestId);
 });
 
+// A node can correct one wrong byte in a block on disk. With more, it needs a rebuild.
 test.each([
   { bytes: 1, logged: 'corrected without loss' },
   { bytes: 64, logged: 'the node is rebuilt from the others' },
@@ -200,7 +225,7 @@ test.each([
     const { path, block } = await newestBlockOf(folder, key as Uint8Array);
     spoil(path, block, bytes);
     await cluster.restart();
-    expect(cluster.node().log).toContain(logged);
+    expect(cluster.node('n1').log).toContain(logged);
     await expectCommitted(cluster, requestId);
   },
 );

@@ -1,7 +1,13 @@
-// How Paxos rounds treat intents. The key has one scripted replica, whose record holds the value
-// `old` and an intent. A round that must wait for the intent's transaction appears in
-// `cluster.waits`, where the test decides that transaction. `cluster.round()` starts a read that
-// runs as a round.
+// How Paxos rounds treat intents. The key `k` has one scripted replica, n1, whose record
+// (`cluster.held`) has the value `old` and an intent. Times are milliseconds from the test's start.
+//
+// - `cluster.put()` starts a LINEARIZABLE write. `cluster.round()` starts a read that runs as a
+//   round or, given a `step`, a step of a transaction: to `place` an intent, to `decide`, or to
+//   `resolve` an intent into the key's final value. Responses appear in the request's `answers`.
+// - `cluster.serve()` lets n1 promise and accept until no call is left. `cluster.calls()` lists the
+//   calls since its last use: `prepare n1 n1` means two prepares.
+// - A round that must wait for the intent's transaction appears in `cluster.waits`, where the test
+//   supplies the decision, or an error. The decision `applied` is a commit.
 
 import { describe, expect, test } from 'vitest';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
@@ -21,18 +27,18 @@ import { bytes, NO_BYTES, recordAt, versionAt } from './fixture.js';
 import { valueOf } from './rounds-cluster.js';
 import { APPLIED, preempted, ScriptedCluster, UPTIME_MS } from './scripted-cluster.js';
 
-const COMMITTED_AT = versionAt(50, 5);
+const COMMITTED_AT = versionAt(50, /* writer */ 5);
 const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
 /** A lower bound that every ballot of these tests exceeds. */
-const above = versionAt(-1);
+const LOW_BALLOT = versionAt(-1);
 
 /**
- * Returns the intent of a transaction that writes `new`. `writer` is the writer id of its commit
- * version.
+ * Returns the intent of a transaction that writes `new`. An intent belongs to the attempt whose
+ * commit version has the writer id `writer`, so different writers give unrelated intents.
  */
 function intentOf(writer: number) {
   return {
-    decisionKey: decisionKey(bytes('k'), versionAt(-20), false),
+    decisionKey: decisionKey(bytes('k'), versionAt(-20), /* keyGroups */ false),
     attempt: attemptOf(versionAt(0, writer)),
     startedWallMs: 0,
     write: { kind: 'put', value: bytes('new') } as const,
@@ -40,7 +46,7 @@ function intentOf(writer: number) {
 }
 
 const INTENT = intentOf(COMMITTED_AT.writerLo);
-const OTHER_INTENT = intentOf(6);
+const OTHER_INTENT = intentOf(/* writer */ 6);
 
 function recordWith(intent: typeof INTENT, placedAtMs = -10): Uint8Array {
   return recordAt('k', 'old', -10, {
@@ -74,12 +80,15 @@ describe('a write that finds an intent', () => {
     expect(await cluster.calls()).toBe('prepare n1');
     expect(cluster.waits).toMatchObject([
       {
+        // The wait began at the test's start. `commitMs` estimates how long the transaction needs:
+        // two round trips, each taken to be at least 20 ms.
         waiter: { blockedAtMs: UPTIME_MS, ownIntent: undefined, commitMs: 40 },
         scope: { deadlineMs: put.deadlineMs },
       },
     ]);
     cluster.waits[0]?.decide(decision);
     await cluster.serve();
+    // `above` is the version that the new ballot had to exceed. Only a commit sets one.
     expect(cluster.lastPrepare?.above).toEqual(minBallot ? encodeVersion(minBallot) : NO_BYTES);
     expect(put.answers).toMatchObject([SUCCESS]);
   });
@@ -103,25 +112,29 @@ describe('a write that finds an intent', () => {
     expect([get.answers.length, put.answers.length, cluster.waits.length]).toEqual([1, 0, 1]);
   });
 
-  test('and applies it, but fails its own condition, leaves the next write of its round a version above the commit', async () => {
+  test('and applies its commit, but fails its own condition, does not let the next write of the same round get a version below that commit', async () => {
     const cluster = await clusterWith(recordWith(INTENT, -INTENT_WAIT_MS));
-    // This write waits for the transaction while it holds the key, because the intent is old.
+    // This write waits for the transaction, and lets other requests use the key meanwhile.
     const failing = cluster.put('v', { expect: encodeExpectation({ kind: 'absent' }) });
     await cluster.serve();
+    // A first read holds the key until its accept is answered, so that later requests queue.
     cluster.round();
     await cluster.answer({ kind: 'promised', record: cluster.held }, 'n1');
-    // This read takes two stamps, of which only the second, its ballot, is above the commit.
+    // A second read leads the next round. It takes two stamps: one for the write that is queued
+    // behind it, just below the commit's version, and one for its ballot, just above.
     let logical = 0;
     cluster.stamp = async () => ({ ...COMMITTED_AT, writerLo: 1, logical: logical++ });
     cluster.round();
     const canceled = cluster.put('canceled');
     await cluster.answer(APPLIED, 'n1');
+    // The low stamp is now spare. `failing` and `put` join the round, and `put` must not use it.
     cluster.cancel(canceled);
     cluster.waits[0]?.decide({ kind: 'applied', version: COMMITTED_AT, keys: [] });
     await cluster.time.runReady();
     const put = cluster.put('last');
     await cluster.serve();
     expect([...failing.answers, ...put.answers]).toMatchObject([
+      // `lost` means that the condition has failed.
       { result: RESULT_CODES.lost },
       SUCCESS,
     ]);
@@ -130,10 +143,11 @@ describe('a write that finds an intent', () => {
   });
 
   const place: StepOptions = {
-    step: { kind: 'place', intent: intentOf(4), expect: undefined },
-    ballotMustExceed: above,
+    step: { kind: 'place', intent: intentOf(/* writer */ 4), expect: undefined },
+    ballotMustExceed: LOW_BALLOT,
   };
 
+  // `waitMs` is how long the write waits for the first intent. The read comes during the second.
   test.each([
     [
       'lets reads pass if it has waited less than INTENT_WAIT_MS',
@@ -147,7 +161,7 @@ describe('a write that finds an intent', () => {
       'never blocks reads if it is a step of a transaction',
       { step: place, waitMs: INTENT_WAIT_MS, answeredReads: 1 },
     ],
-  ])('and then a second intent %s', async (_, { step, waitMs, answeredReads }) => {
+  ])('and then finds a second one %s', async (_, { step, waitMs, answeredReads }) => {
     const cluster = await clusterWith(recordWith(INTENT));
     const write = step ? cluster.round(step) : cluster.put('v');
     await cluster.serve();
@@ -180,7 +194,7 @@ describe('a write that finds an intent', () => {
   });
 
   test.each(['decide', 'fail'])(
-    'and is canceled ignores the later end of its wait (%s)',
+    'and is canceled ignores a later "%s" of its wait, and leaves the key usable',
     async (end) => {
       const cluster = await clusterWith(recordWith(INTENT));
       const put = cluster.put('v');
@@ -199,6 +213,8 @@ describe('a write that finds an intent', () => {
   );
 });
 
+// The coordinator caches the record that its last round chose. It trusts an intent in that record
+// only if the intent's time differs from now by less than INTENT_WAIT_MS.
 test.each([
   [
     'a recent intent in the cached record waits without a prepare',
@@ -214,11 +230,13 @@ test.each([
   ],
 ])('a write that finds %s', async (_, { placedAtMs, calls }) => {
   const cluster = await clusterWith(recordWith(INTENT, placedAtMs));
+  // Reads fill the cache. They take one round each, and do not wait for the intent.
   for (const reads of [1, 2]) {
     cluster.round();
     await cluster.serve();
     expect([cluster.context.counters.rounds, cluster.waits]).toEqual([reads, []]);
   }
+  // Forget the calls so far.
   await cluster.calls();
   const put = cluster.put('v');
   await cluster.serve();
@@ -247,7 +265,7 @@ describe('a step of a transaction', () => {
     const get = cluster.round({
       step: { kind: 'place', intent: OTHER_INTENT, expect: undefined },
       resolved,
-      ballotMustExceed: above,
+      ballotMustExceed: LOW_BALLOT,
     });
     await cluster.serve();
     expect(decodeIntent(get.answers[0]?.record)?.attempt).toBe(OTHER_INTENT.attempt);
@@ -256,27 +274,30 @@ describe('a step of a transaction', () => {
   test('skips the prepare for its first ballot, but not for a retry', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const firstBallot = versionAt(-5);
+    // Without a prepare, the step must be given the current record, as `base`.
     cluster.round({ step, ballotMustExceed: firstBallot, firstBallot, base: recordWith(INTENT) });
     expect(await cluster.calls()).toBe('accept n1');
     const proposed = cluster.held as Uint8Array;
     expect([versionOf(proposed), valueOf(proposed)]).toEqual([firstBallot, 'old']);
+    // n1 has promised a ballot at 5 ms to another coordinator. The retry follows a 2 ms backoff.
     await cluster.answer(preempted(5), 'n1');
     expect(await cluster.nextCalls()).toBe('2 ms: prepare n1');
   });
 
   test('that writes a decision does not cache the record, because its key rarely has another round', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
-    cluster.round({ step: { kind: 'decide', proposed: ABORTED }, ballotMustExceed: above });
+    cluster.round({ step: { kind: 'decide', proposed: ABORTED }, ballotMustExceed: LOW_BALLOT });
     await cluster.serve();
     cluster.round();
     await cluster.serve();
+    // A prepare names the coordinator's cached record in `known`. Here there is none.
     expect([cluster.context.counters.rounds, cluster.lastPrepare?.known]).toEqual([2, NO_BYTES]);
   });
 
-  test('ends when the transaction abandons its rounds', async () => {
+  test('is canceled at the time `abandonAtMs` that its transaction has set', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const scope = { deadlineMs: Infinity, traceparent: NO_BYTES, abandonAtMs: UPTIME_MS + 10 };
-    const get = cluster.round({ step, ballotMustExceed: above }, {}, scope);
+    const get = cluster.round({ step, ballotMustExceed: LOW_BALLOT }, {}, scope);
     await cluster.time.advance(5);
     expect(get.answers).toEqual([]);
     await cluster.time.advance(5);

@@ -1,3 +1,7 @@
+// Tests how a stage is encoded, and how its records are built. For each key, a stage has the
+// `record` after the commit, the header of the record that it replaces (`base`), and the `horizon`
+// of the replica from which that was read. The last two are empty if there is none.
+
 import { describe, expect, test } from 'vitest';
 import { NO_BYTES, toHex } from '../../../src/core/bytes.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
@@ -33,6 +37,8 @@ import { compareBytesByContent } from '../../support/equal-bytes.js';
 compareBytesByContent();
 
 const KEY = Buffer.from('key');
+/** Fewer bytes than any header or version has. */
+const TOO_SHORT = Buffer.from('key');
 const NOW_MS = 1_000_000;
 const MAX_DRIFT_MS = 5_000;
 /** The version at `ms` milliseconds from now. */
@@ -41,7 +47,8 @@ const at = (ms: number): Version => ({ wallMs: NOW_MS + ms, logical: 0, writerHi
 const ID = at(-10);
 /** The version at which the transaction commits. */
 const VERSION = at(0);
-const DECISION_KEY = decisionKey(KEY, ID, false);
+const DECISION_KEY = decisionKey(KEY, ID, /* keyGroups */ false);
+/** What the coordinator knows of a key when it builds the record. By default, the key is absent. */
 const STATE = {
   record: undefined,
   horizon: ZERO_VERSION,
@@ -60,12 +67,16 @@ function encode(writes: StagedWrite[]): Uint8Array {
 
 describe('the encoding of a stage', () => {
   const write: StagedWrite = { key: KEY, base: NO_BYTES, horizon: NO_BYTES, record: recordOf() };
-  const full = { ...write, base: headerOf(recordOf({ version: ID })), horizon: encodeVersion(ID) };
+  const writeWithBase = {
+    ...write,
+    base: headerOf(recordOf({ version: ID })),
+    horizon: encodeVersion(ID),
+  };
 
   test.each([1, 2, MAX_TRANSACTION_KEYS])(
     'preserves %i writes, and has a valid checksum',
     (length) => {
-      const writes = Array.from({ length }, (_, i) => (i % 2 ? full : write));
+      const writes = Array.from({ length }, (_, i) => (i % 2 ? writeWithBase : write));
       const stage = encode(writes);
       expect(decodeStage(stage)).toEqual({ coordinatorId: 'n1', writes });
       expect([versionOf(stage), isIntact(hash32(DECISION_KEY), stage)]).toEqual([VERSION, true]);
@@ -73,15 +84,15 @@ describe('the encoding of a stage', () => {
   );
 
   test('stays the same, because it is stored on disk', () => {
-    expect(toHex(encode([full]))).toMatchInlineSnapshot(
+    expect(toHex(encode([writeWithBase]))).toMatchInlineSnapshot(
       `"a642905e1c60b05c000000000f424000000000000100000002000000026e31000000036b65790000001949357ea5a7c29e90000000000f423600000000000100000002000000100000000f4236000000000001000000020000001c88320e41f9c0483b000000000f4240000000000001000000026b6579"`,
     );
   });
 
   test.each([
-    ['a short base', [{ ...write, base: KEY }]],
-    ['a short horizon', [{ ...write, horizon: KEY }]],
-    ['a short record', [{ ...write, record: KEY }]],
+    ['a short base', [{ ...write, base: TOO_SHORT }]],
+    ['a short horizon', [{ ...write, horizon: TOO_SHORT }]],
+    ['a short record', [{ ...write, record: TOO_SHORT }]],
     ['a record of another version', [{ ...write, record: recordOf({ version: ID }) }]],
     ['too many writes', Array.from({ length: MAX_TRANSACTION_KEYS + 1 }, () => write)],
   ])('is malformed with %s', (_, writes) => {
@@ -89,7 +100,7 @@ describe('the encoding of a stage', () => {
   });
 
   test('is malformed if it ends inside a write', () => {
-    const stage = encode([full]);
+    const stage = encode([writeWithBase]);
     for (let end = encode([]).length + 1; end < stage.length; end++)
       expect(decodeStage(stage.subarray(0, end))).toBeUndefined();
   });
@@ -97,6 +108,8 @@ describe('the encoding of a stage', () => {
 
 /** Returns the record that a commit through intents leaves, or undefined if the check fails. */
 function placeAndResolve(item: TransactionItem, state: PreparedState): Uint8Array | undefined {
+  // Both steps run as Paxos reads that also write. The first checks the key and places the intent,
+  // at a ballot just below the commit's version. The second replaces it by the value.
   const request = { key: KEY, id: ID, change: { kind: 'read' } } as const;
   const intent = {
     decisionKey: DECISION_KEY,
@@ -109,7 +122,7 @@ function placeAndResolve(item: TransactionItem, state: PreparedState): Uint8Arra
     request,
     { ...state, ballot: at(-1) },
     place,
-    undefined,
+    /* resolved */ undefined,
   ) as Proposal;
   if (!hasIntent(record)) return undefined;
   const resolved = new Map([[intent.attempt, { kind: 'committed', version: VERSION } as const]]);
@@ -120,13 +133,17 @@ function placeAndResolve(item: TransactionItem, state: PreparedState): Uint8Arra
 
 describe('a staged record', () => {
   test('equals the record that a commit through intents leaves, for random records, checks and writes', () => {
-    const stream = createStream(1, 'staged records');
+    const stream = createStream(/* seed */ 1, 'staged records');
     const values = [NO_BYTES, KEY, Buffer.from('other')];
     const expiries = [undefined, NOW_MS - 1, NOW_MS, NOW_MS + 1];
+    // Only the order of these times matters. From the oldest: the floor of the deduplication table,
+    // the version that users see (`changed`), a record below the horizon, the horizon, a record
+    // above it, the transaction id, and a record that is newer than the id.
     const [changed, horizon] = [at(-90_000), at(-70_000)];
-    const table = encodeDedupTable(at(-95_000), [{ id: changed, result: 1, version: changed }]);
+    const earlierRequest = { id: changed, result: 1, version: changed };
+    const table = encodeDedupTable(/* floor */ at(-95_000), [earlierRequest]);
     const cases = 3_000;
-    let passed = 0;
+    let passedChecks = 0;
     for (let i = 0; i < cases; i++) {
       const version = stream.pick([at(-80_000), at(-60_000), at(-5)]);
       const stored = recordOf({
@@ -137,6 +154,7 @@ describe('a staged record', () => {
         ...stream.pick([
           {},
           { dedupTable: table },
+          // Only the old records get a ballot lease, which has long ended.
           { dedupTable: table, changed, leased: version.wallMs < ID.wallMs },
         ]),
       });
@@ -163,22 +181,23 @@ describe('a staged record', () => {
       };
       const staged = buildStagedRecord(item, ID, state);
       expect(staged, `case ${i}`).toEqual(placeAndResolve(item, state));
-      if (staged !== undefined) passed++;
+      if (staged !== undefined) passedChecks++;
     }
     // Both passing and failing checks must be common.
-    expect(Math.min(passed, cases - passed)).toBeGreaterThan(cases / 3);
+    expect(Math.min(passedChecks, cases - passedChecks)).toBeGreaterThan(cases / 3);
   });
 
-  const base = { version: at(-1), dedupTable: encodeDedupTable(ZERO_VERSION, []) };
+  const recent = { version: at(-1), dedupTable: encodeDedupTable(ZERO_VERSION, []) };
   const intent = {
     decisionKey: DECISION_KEY,
     attempt: attemptOf(ID),
     startedWallMs: 0,
     write: undefined,
   };
+  // The item has no check, so undefined means that the key cannot be staged.
   test.each([
-    ['an intent', { record: recordOf({ ...base, intent: encodeIntent(intent, ID) }) }],
-    ['a ballot lease', { record: recordOf({ ...base, leased: true }) }],
+    ['an intent', { record: recordOf({ ...recent, intent: encodeIntent(intent, ID) }) }],
+    ['a ballot lease', { record: recordOf({ ...recent, leased: true }) }],
     ['a version from the future', { ballot: at(MAX_DRIFT_MS + 1) }],
     ['a horizon from the future', { horizon: at(3_600_000) }],
   ])('is not built for a key with %s', (_, state) => {

@@ -1,7 +1,8 @@
-// Each released stage leaves a deletion marker in LevelDB. An iterator that runs past the end of
-// its range would step over all these markers, unless the sentinel key stops it first
-// (src/replica/store/layout.ts). These tests damage the markers on disk, so that any read of them
-// fails.
+// Each released stage leaves a deletion marker in LevelDB. An iterator reads ahead to the next live
+// key, so at the end of its range it would step over all these markers. The *sentinel*, a permanent
+// key just before the stages, stops it first (src/replica/store/layout.ts). These tests damage the
+// markers on disk, so that any read of them fails. The records and the segment index sort before
+// the sentinel.
 
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -36,11 +37,13 @@ async function openStore(isUpgraded: boolean): Promise<Store> {
   const first = await openDataFolder(opener, options);
   const batch = first.store.batch();
   if (isUpgraded) batch.del(layout.SENTINEL_KEY);
+  // The records' contents do not matter.
   for (const key of 'abc') batch.put(layout.recordKey(bytes(key)), layout.PRESENT);
   for (let i = 0; i < 10_000; i++) batch.del(layout.stageKey(bytes(`k${i}`)));
   await batch.commit({ sync: true });
   await first.store.close();
-  // Opening turns the log into a table.
+  // Opening turns the log into a table file. For an upgrade, `openDataFolder` must also add the
+  // missing sentinel. A new folder must have it already, so only the bare store is opened.
   const store = isUpgraded ? (await openDataFolder(opener, options)).store : await opener.open();
   onTestFinished(() => store.close());
   const table = join(folder, (await readdir(folder)).find((name) => name.endsWith('.ldb')) ?? '');
@@ -48,7 +51,10 @@ async function openStore(isUpgraded: boolean): Promise<Store> {
   // The second quarter of the file holds only deleted stages.
   content.fill(0xff, content.length >> 2, content.length >> 1);
   await writeFile(table, content, { flag: 'r+' });
-  await expect(readFirstPage(store.cursor(layout.ALL_STAGES), 1)).rejects.toThrow('scan failed');
+  // Confirm that reading the markers fails.
+  await expect(readFirstPage(store.cursor(layout.ALL_STAGES), /* limit */ 1)).rejects.toThrow(
+    'scan failed',
+  );
   return store;
 }
 
@@ -56,17 +62,19 @@ describe.each([
   { folder: 'a new folder', isUpgraded: false },
   { folder: 'an upgraded folder', isUpgraded: true },
 ])('in $folder, released stages are not read', ({ isUpgraded }) => {
-  test('by a scan that ends early', async () => {
+  test('by a scan of two of the three records', async () => {
     const store = await openStore(isUpgraded);
-    expect(await readFirstPage(store.cursor(layout.ALL_RECORDS), 2)).toHaveLength(2);
+    expect(await readFirstPage(store.cursor(layout.ALL_RECORDS), /* limit */ 2)).toHaveLength(2);
   });
 
-  test('by a scan to the end of the segment index', async () => {
+  test('by a scan to the end of the empty segment index', async () => {
     const store = await openStore(isUpgraded);
-    expect(await readFirstPage(store.cursor(layout.ALL_SEGMENT_ENTRIES), 1)).toEqual([]);
+    expect(await readFirstPage(store.cursor(layout.ALL_SEGMENT_ENTRIES), /* limit */ 1)).toEqual(
+      [],
+    );
   });
 
-  test('by a view of the records', async () => {
+  test('by a point-in-time view of the records', async () => {
     const view = (await openStore(isUpgraded)).view(layout.VIEW_END);
     expect(await view.cursor(layout.ALL_RECORDS).next(2)).toHaveLength(2);
     await view.close();

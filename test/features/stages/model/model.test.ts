@@ -1,10 +1,23 @@
 // Explores small setups of the model of staged commits (model.ts). Each scenario must be safe in
 // every order of events, must reach its goals, and must become unsafe with each of its planted
-// defects.
+// defects. To *drop* a stage is to discard it without a decision.
 //
-// The numbers are versions and ballots, of which only the order matters (plans.ts). The stage has
-// version 50, so `plain(10)` is an older write, and `cas(90)` is a newer one. `abort(2)` is a round
-// on the decision with ballot 2. Ballot 1 is the transaction id.
+// The model has three replicas of one key. Its numbers are versions and ballots, of which only the
+// order matters. A value is represented by the version that wrote it.
+//
+// - `stages`: `STAGE` has version 50. `RESENT` is the same transaction through another coordinator,
+//   and `RIVAL` is a second transaction. Both have version 60.
+// - `writes` compete for the key: `plain(version)`, `cas(version)` (a compare-and-set),
+//   `intent(version)` (a retry with intents), `fallback(version)` (intents after a majority has
+//   refused the stage), and `leased(first, second)` (two writes under one ballot lease).
+// - `rounds` run on the decision: `abort(ballot)` is a recovery, and `lookup(ballot)` only reads.
+//   `commit(version, ballot)` tries to commit, as does `commitAtId(version)` with the lowest
+//   ballot, 1, which is the transaction id. `guarded(round, near)` asks only the replica `near` for
+//   a promise, and `legacy(round)` behaves as release 0.9.0 does.
+// - A last argument `RIVAL.transaction` assigns a write or round to the second transaction.
+// - The flags allow further events: `crashes`, `copies` of records by repair, `earlyReads` of a
+//   committed stage before its release is stored, a `diskLoss` with a rebuild, a `lostWrite` of a
+//   stage in a restart, and `withdrawals` of the coordinator's own vote.
 
 import { describe, expect, test } from 'vitest';
 import type { Defect } from './defects.js';
@@ -37,10 +50,15 @@ interface Scenario {
   readonly defects: Partial<Record<Defect, Violation>>;
 }
 
+/** Matches the text that describes an event, such as a replica that `accepts 50 at ballot 2`. */
 const happens =
   (text: string): Goal =>
   (_, event) =>
     event.includes(text);
+// Sets of replicas are bit masks, with one bit per replica.
+const NOBODY = 0;
+const FIRST_REPLICA = 0b001;
+const FIRST_TWO_REPLICAS = 0b011;
 const isEverywhere = ({ replicas }: State, value: number) =>
   replicas.every(({ record }) => record.value === value);
 const lacksVote = ({ stages }: State) => stages[0]?.votes !== ALL_REPLICAS;
@@ -124,8 +142,9 @@ const SCENARIOS: Record<string, Scenario> = {
   'a missing vote': {
     setup: { stages: [STAGE], rounds: [commitAtId(50), abort(2)] },
     goals: {
+      // Some replica has accepted the commit (`answers`), but the abort is chosen.
       'an abort overtakes the commit': ({ rounds: [first, second] }) =>
-        first?.answers !== 0 && second?.phase === 'chosen' && second.proposed === ABORTED,
+        first?.answers !== NOBODY && second?.phase === 'chosen' && second.proposed === ABORTED,
     },
     defects: {
       'one vote lets the coordinator propose': 'a stale read',
@@ -144,9 +163,10 @@ const SCENARIOS: Record<string, Scenario> = {
   'a missing vote and a lost disk': {
     setup: { stages: [STAGE], rounds: [commitAtId(50)], diskLoss: true },
     goals: {
+      // The second replica (slot 1) has voted and then lost its disk.
       'a lost vote counts': (state, event) =>
         event.includes('is proposed') &&
-        state.stages[0]?.votes === 0b011 &&
+        state.stages[0]?.votes === FIRST_TWO_REPLICAS &&
         state.rebuild.slot === 1,
       'the rebuild brings the value': (state, event) =>
         event.includes('sends its records') && isEverywhere(state, 50) && lacksVote(state),
@@ -159,24 +179,26 @@ const SCENARIOS: Record<string, Scenario> = {
   'recovery and a lost disk': {
     setup: { stages: [STAGE], rounds: [abort(2)], diskLoss: true },
     goals: {
+      // The rebuild's sources are the other two replicas. `toList` has those not yet contacted.
       'the sources commit': ({ rebuild }, event) =>
-        rebuild.toList !== 0 && event.includes('accepts 50'),
+        rebuild.toList !== NOBODY && event.includes('accepts 50'),
     },
     defects: { 'a round counts an answer from a lost disk': 'two outcomes' },
   },
   'a guarded round': {
-    setup: { stages: [STAGE], rounds: [guarded(abort(2), 2), commitAtId(50)] },
+    setup: { stages: [STAGE], rounds: [guarded(abort(2), /* near */ 2), commitAtId(50)] },
     goals: {
-      'a guard holds beside a voter': ({ stages }, event) =>
-        stages[0]?.heldBy === 0b001 && event.includes('guard and accepts abort'),
+      'a guarded accept succeeds while another replica has the stage': ({ stages }, event) =>
+        stages[0]?.heldBy === FIRST_REPLICA && event.includes('guard and accepts abort'),
     },
     defects: {},
   },
   'a lost write': {
     setup: { stages: [STAGE], rounds: [abort(2)], lostWrite: true },
     goals: {
+      // One replica has lost the stage, so the round needs the promises of all three for ballot 2.
       'the third promise commits': ({ stages, rounds, replicas }) =>
-        stages[0]?.lostBy !== 0 &&
+        stages[0]?.lostBy !== NOBODY &&
         stages[0]?.phase === 'sent' &&
         rounds[0]?.proposed === 50 &&
         replicas.every(({ decisionPromises }) => decisionPromises[0] === 2),
@@ -188,8 +210,8 @@ const SCENARIOS: Record<string, Scenario> = {
     },
   },
   'a lost write and a guarded round': {
-    setup: { stages: [STAGE], rounds: [guarded(abort(2), 2)], lostWrite: true },
-    goals: { 'a guard holds': happens('guard and accepts abort') },
+    setup: { stages: [STAGE], rounds: [guarded(abort(2), /* near */ 2)], lostWrite: true },
+    goals: { 'a guarded accept succeeds': happens('guard and accepts abort') },
     defects: {
       'a guarded round ignores a stage': 'two outcomes',
       'a guard ignores a stage': 'two outcomes',
@@ -199,7 +221,9 @@ const SCENARIOS: Record<string, Scenario> = {
     setup: { stages: [STAGE], rounds: [abort(2)], withdrawals: true, crashes: true },
     goals: {
       'the key is free without any peer': ({ stages }, event) =>
-        event.includes('drops') && stages[0]?.phase === 'sent' && stages[0].writtenBy === 0b001,
+        event.includes('drops') &&
+        stages[0]?.phase === 'sent' &&
+        stages[0].writtenBy === FIRST_REPLICA,
       'the others commit': (state) =>
         state.stages[0]?.ownVote === 'withdrawn' && hasCommitted(state, 50),
     },
@@ -242,7 +266,7 @@ const SCENARIOS: Record<string, Scenario> = {
     setup: { stages: [STAGE, RESENT], rounds: [abort(2)] },
     goals: {
       'it commits while the first is held': (state) =>
-        hasCommitted(state, 60) && state.stages[0]?.heldBy !== 0,
+        hasCommitted(state, 60) && state.stages[0]?.heldBy !== NOBODY,
     },
     defects: {
       'a drop names no version': 'a stale read',
@@ -250,7 +274,11 @@ const SCENARIOS: Record<string, Scenario> = {
     },
   },
   'an intent below a plain write': {
-    setup: { stages: [STAGE], writes: [intent(40, 1), plain(30)], rounds: [commitAtId(40, 1)] },
+    setup: {
+      stages: [STAGE],
+      writes: [intent(40, RIVAL.transaction), plain(30)],
+      rounds: [commitAtId(40, RIVAL.transaction)],
+    },
     goals: { 'both transactions commit': (state) => commitsOn(state, 40) },
     defects: { 'a vote ignores an intent': 'a lost update' },
   },
@@ -258,7 +286,7 @@ const SCENARIOS: Record<string, Scenario> = {
     setup: { stages: [STAGE], writes: [...leased(10, 70), plain(30)] },
     goals: {
       'the lease is used while a stage is held': ({ stages, writes }) =>
-        stages[0]?.heldBy !== 0 && writes[1]?.phase === 'chosen',
+        stages[0]?.heldBy !== NOBODY && writes[1]?.phase === 'chosen',
     },
     defects: { 'a vote ignores a ballot lease': 'a lost update' },
   },

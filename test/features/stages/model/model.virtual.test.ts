@@ -1,8 +1,23 @@
 // Explores larger setups of the model of staged commits (model.ts) than model.test.ts does.
+// `explore` tries every order of events, and reports any violation of safety, and any goal that no
+// order reaches.
 //
-// The numbers are versions and ballots, of which only the order matters (plans.ts). The stage has
-// version 50, so `plain(10)` is an older write, and `cas(90)` is a newer one. `abort(2)` is a round
-// on the decision with ballot 2. Ballot 1 is the transaction id.
+// The model has three replicas of one key. Its numbers are versions and ballots, of which only the
+// order matters. A value is represented by the version that wrote it.
+//
+// - `stages`: `STAGE` has version 50. `RESENT` is the same transaction through another coordinator,
+//   and `RIVAL` is a second transaction. Both have version 60.
+// - `writes` compete for the key: `plain(version)`, `cas(version)` (a compare-and-set),
+//   `intent(version)` (a retry with intents), `fallback(version)` (intents after a majority has
+//   refused the stage), and `leased(first, second)` (two writes under one ballot lease).
+// - `rounds` run on the decision: `abort(ballot)` is a recovery, and `lookup(ballot)` only reads.
+//   `commit(version, ballot)` tries to commit, as does `commitAtId(version)` with the lowest
+//   ballot, 1, which is the transaction id. `guarded(round, near)` asks only the replica `near` for
+//   a promise, and `legacy(round)` behaves as release 0.9.0 does.
+// - A last argument `RIVAL.transaction` assigns a write or round to the second transaction.
+// - The flags allow further events: `crashes`, `copies` of records by repair, `earlyReads` of a
+//   committed stage before its release is stored, a `diskLoss` with a rebuild, a `lostWrite` of a
+//   stage in a restart, and `withdrawals` of the coordinator's own vote.
 
 import { expect, test } from 'vitest';
 import { explore } from './model.js';
@@ -58,23 +73,23 @@ const SETUPS: Record<string, Partial<Setup>> = {
   'a read of the decision after recovery': { rounds: [commitAtId(50), abort(2), lookup(3)] },
   'a preempted coordinator': { rounds: [commitAtId(50), abort(2), commit(50, 3)] },
   'a guarded round after a read': {
-    rounds: [commitAtId(50), lookup(2), guarded(abort(3), 2)],
+    rounds: [commitAtId(50), lookup(2), guarded(abort(3), /* near */ 2)],
     crashes: true,
   },
   'two transactions and a plain write': {
     stages: [STAGE, RIVAL],
     writes: [plain(10)],
-    rounds: [commitAtId(50), commitAtId(60, 1)],
+    rounds: [commitAtId(50), commitAtId(60, RIVAL.transaction)],
     earlyReads: true,
   },
   'two transactions and their recoveries': {
     stages: [STAGE, RIVAL],
-    rounds: [abort(2), abort(2, 1)],
+    rounds: [abort(2), abort(2, RIVAL.transaction)],
   },
   'a retry below the stage': { writes: [intent(40)], rounds: [commitAtId(50), commit(40, 2)] },
   'a guarded retry and recovery': {
     writes: [intent(60)],
-    rounds: [guarded(commit(60, 2), 1), abort(3)],
+    rounds: [guarded(commit(60, 2), /* near */ 1), abort(3)],
   },
   'a fallback and a retry': {
     writes: [fallback(70), intent(90)],
@@ -98,9 +113,9 @@ const SETUPS: Record<string, Partial<Setup>> = {
     writes: [...leased(10, 70), plain(30)],
     rounds: [commitAtId(50)],
   },
-  'rounds of two releases': { rounds: [commitAtId(50), abort(2), legacy(abort(3))] },
+  'rounds of this release and of 0.9.0': { rounds: [commitAtId(50), abort(2), legacy(abort(3))] },
   'a guarded round of release 0.9.0': {
-    rounds: [legacy(guarded(abort(2), 2)), abort(3)],
+    rounds: [legacy(guarded(abort(2), /* near */ 2)), abort(3)],
     withdrawals: true,
   },
   'a lost write and a plain write': { writes: [plain(10)], lostWrite: true, copies: true },
@@ -121,7 +136,7 @@ const SETUPS: Record<string, Partial<Setup>> = {
   },
   'a withdrawn vote and a rival': {
     stages: [STAGE, RIVAL],
-    rounds: [commitAtId(50), commitAtId(60, 1)],
+    rounds: [commitAtId(50), commitAtId(60, RIVAL.transaction)],
     withdrawals: true,
   },
   'a lost disk and a withdrawn vote': { withdrawals: true, diskLoss: true },
@@ -135,7 +150,7 @@ const SETUPS: Record<string, Partial<Setup>> = {
   },
   'a lost disk and two recoveries': { rounds: [abort(2), abort(3)], diskLoss: true },
   'a lost disk and a guarded round': {
-    rounds: [commitAtId(50), guarded(abort(2), 2)],
+    rounds: [commitAtId(50), guarded(abort(2), /* near */ 2)],
     diskLoss: true,
     copies: true,
   },
