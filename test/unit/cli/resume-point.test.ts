@@ -1,3 +1,6 @@
+// An interrupted import saves a resume point: the identity of its input file, its options as text
+// (`plan`), and how far it got.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';

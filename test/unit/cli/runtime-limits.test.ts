@@ -1,3 +1,6 @@
+// A node adds flags for Node.js that size its heap by its memory plan, unless the operator gave
+// them.
+
 import { expect, test } from 'vitest';
 import { missingHeapFlags } from '../../../cli/commands/serve/runtime-limits.js';
 import { planMemory } from '../../../src/core/memory-plan.js';
@@ -12,12 +15,16 @@ test.each([
   ['--max-semi-space-size=64', [OLD]],
   ['--max_old_space_size=8192', [YOUNG]],
   ['--max-old-space-size-percentage=50', [YOUNG]],
+  // V8 derives both generations from this flag.
   ['--max-heap-size=2048', []],
   [`${YOUNG} ${OLD}`, []],
 ])('a node that is started with %s adds only the missing heap flags, %j', (given, flags) => {
-  expect(missingHeapFlags(PLAN, given, 4096 * MIB)).toEqual(flags);
+  expect(missingHeapFlags(PLAN, given, /* hardLimitBytes */ 4096 * MIB)).toEqual(flags);
 });
 
 test('the old generation may fill a container that is smaller than its planned limit', () => {
-  expect(missingHeapFlags(PLAN, '', 512 * MIB)).toEqual([YOUNG, '--max-old-space-size=512']);
+  expect(missingHeapFlags(PLAN, '', /* hardLimitBytes */ 512 * MIB)).toEqual([
+    YOUNG,
+    '--max-old-space-size=512',
+  ]);
 });

@@ -1,3 +1,7 @@
+// Tests the layout of the cluster status that kvctl prints. It has four tables (`HEADERS`) and then
+// a paragraph on fault tolerance, separated by empty lines. `STATUS` is a sample report, which
+// supplies the values that `member` does not set, such as the clock offset of -12.5 ms.
+
 import { describe, expect, test } from 'vitest';
 import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import type { NodeReport } from '../../../cli/admin/node-reports.js';
@@ -40,6 +44,7 @@ function member(id: string, at: number, changes: Partial<NodeStatusReport> = {})
       corruptKeys: 0,
       rounds: others.map((peer, index) => ({
         peer,
+        // The results of comparisons with peers. `mended` is shown as "repaired".
         result: (['equal', 'mended', 'incomplete', 'never'] as const)[index % 4] ?? 'never',
         reason: `no response from ${addressOf(peer)} within 5 s`,
         agoMs: 3_599_000,
@@ -67,8 +72,9 @@ function render(nodes: readonly NodeReport[]): string {
   return text;
 }
 
-const cellsOf = (line = '') => line.split(/ {2,}/);
-const headersOf = (text: string) => text.match(/^NODE .*/gm)?.map((line) => cellsOf(line).join());
+const splitColumns = (line = '') => line.split(/ {2,}/);
+const headersOf = (text: string) =>
+  text.match(/^NODE .*/gm)?.map((line) => splitColumns(line).join());
 const rowsOf = (text: string, id: string) => text.split('\n').filter((row) => row.startsWith(id));
 
 const HEADERS = [
@@ -86,7 +92,7 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
     expect(headersOf(text)).toEqual(HEADERS);
     const [header = '', ...lines] = text.split('\n\n')[3]?.split('\n') ?? [];
     const repairRows = lines.join('\n').split(/\n(?=\S)/);
-    // Returns the lines of one node's cell in the repair table, between two column titles.
+    // Returns the lines of one node's entry in the repair table, between two column titles.
     const readColumn = (at: number, from: string, to?: string) =>
       (repairRows[at] ?? '')
         .split('\n')
@@ -94,8 +100,9 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
         .filter(Boolean);
     for (const [at, { id, address, zone, report }] of nodes.entries()) {
       const counts = [1e9, 2e9, 3e9, 4e9, 1_000].map((count) => formatCount(count + at));
+      // The store, the live bytes, the dead bytes and the memory, in GiB.
       const sizes = [900 + at, 700, 128, 10 + at].map((size) => formatBytes(size * 2 ** 30));
-      expect(rowsOf(text, id).slice(0, 3).map(cellsOf)).toEqual([
+      expect(rowsOf(text, id).slice(0, 3).map(splitColumns)).toEqual([
         [id, address, zone, 'serving', `47h${50 + at}m`, '8/8', '0.10.0'],
         [id, `${10 + at}.0 ms`, '-12.5 ms', ...counts],
         [id, formatCount(5e9 + at), ...sizes],
@@ -103,8 +110,9 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
       expect(readColumn(at, 'PENDING', 'DIFFERING')).toEqual(
         report?.hints.owed.map(({ target }) => `${formatCount(6e9 + at)} to ${target}`),
       );
-      expect(readColumn(at, 'DIFFERING', 'LAST').flatMap(cellsOf)).toEqual([
+      expect(readColumn(at, 'DIFFERING', 'LAST').flatMap(splitColumns)).toEqual([
         String(200 + at),
+        // Two of the eight comparisons have repaired 512 GiB each.
         '1.0 TiB',
       ]);
       expect(readColumn(at, 'LAST').join(' ')).toBe(
@@ -140,7 +148,7 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
   test('and continues in further tables when the values are even wider', () => {
     const wide = { state: 'quarantined', writes: 999e9, reads: 998e9 } as const;
     const text = render(nodes.with(0, member('quorate-0', 0, { ...wide, faults: ['x'] })));
-    expect(rowsOf(text, 'quorate-0').flatMap(cellsOf)).toEqual(
+    expect(rowsOf(text, 'quorate-0').flatMap(splitColumns)).toEqual(
       expect.arrayContaining(['quarantined, faults', '0.10.0', '999,000,000,000', '1,000']),
     );
   });

@@ -1,3 +1,5 @@
+// Tests what `kvctl doctor` says about keys that a transaction has locked for too long.
+
 import { expect, test } from 'vitest';
 import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { checkLoad } from '../../../cli/admin/findings/load-findings.js';

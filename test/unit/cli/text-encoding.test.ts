@@ -1,3 +1,8 @@
+// Tests the encodings of files that kvctl imports. `readRecordLines` returns `LINE: JSON` or
+// `LINE: PROBLEM` for each record, and `readStoredEntries` returns `KEY = VALUE`. In their options,
+// `key` is the template for keys, `name` the file name (`-` for standard input), `value` the field
+// to store, and `chunkBytes` the size of the pieces in which the input arrives.
+
 import { describe, expect, test } from 'vitest';
 import { decodeFile, normalizeEncodingName } from '../../../cli/input/text-encoding.js';
 import { readInput, readStoredEntries, readRecordLines } from './read-input.js';
@@ -43,6 +48,7 @@ describe('a file in UTF-16', () => {
 });
 
 describe('a file in Windows-1252', () => {
+  // In Windows-1252, 0x80 is the euro sign, 0x96 a dash, and 0x93 and 0x94 are quotation marks.
   const bytes = Buffer.from('id,name\n1,Z\u00fcrich\n2,5 \u0080 \u0096 \u0093x\u0094\n', 'latin1');
 
   test('is refused, and the error names the line and the option', async () => {
@@ -79,6 +85,7 @@ test('other encodings of TextDecoder, such as Shift JIS, can be read too', async
     key,
     value: 'name',
     encoding: normalizeEncodingName('shift_jis'),
+    // Splits the first character between two chunks.
     chunkBytes: 11,
   };
   expect(await readStoredEntries(bytes, options)).toEqual(['u/1 = 東京']);

@@ -1,3 +1,7 @@
+// A node reports the features that it `knows`, those that it `needs` its peers to know, those that
+// are `final`, and those that are `pending` until `finalize` runs. An old node reports none of
+// these. A report of undefined stands for an unreachable node.
+
 import { expect, test } from 'vitest';
 import { describeUpgrade, explainRejection } from '../../../cli/admin/upgrade-view.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
@@ -5,6 +9,7 @@ import { STATUS as OLD } from '../../support/fake-node.js';
 
 // The status of a node at each step of an upgrade: with the old release, with the new release,
 // after `finalize` has begun, and after it is complete.
+/** The only new feature here is the one that is itself named `finalize`. */
 const FEATURES = ['finalize'];
 const UPGRADED = { ...OLD, upgrade: { knows: FEATURES, needs: [], final: [], pending: FEATURES } };
 const FINALIZING = { ...OLD, upgrade: { ...UPGRADED.upgrade, needs: FEATURES } };

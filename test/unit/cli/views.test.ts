@@ -27,6 +27,7 @@ function replica(node: string, rest: Partial<ExplainedReplica>): ExplainedReplic
   };
 }
 
+/** Returns the exit code of `kvctl explain` for these copies of a key, or undefined for 0. */
 function exitCodeFor(...replicas: ExplainedReplica[]): number | undefined {
   return checkCopies({ partition: 0, replicas, winner: '', why: '' })?.exitCode;
 }
@@ -39,11 +40,12 @@ describe('the exit code of explain', () => {
     ).toBeUndefined();
   });
 
-  test('is 8 if versions or bytes differ, or if only some replicas have the key', () => {
+  test('is 8 if versions or bytes differ, or if only some replicas have a visible copy of the key', () => {
     const newer = { version: { wallMs: 2, logical: 0, writerHi: 0, writerLo: 0 } };
     expect(exitCodeFor(replica('a', {}), replica('b', newer))).toBe(8);
     expect(exitCodeFor(replica('a', {}), replica('b', { digest: 'e' }))).toBe(8);
     expect(exitCodeFor(replica('a', {}), replica('b', { result: 'absent' }))).toBe(8);
+    // A hidden copy is a tombstone that is about to be dropped, and counts as absent.
     expect(
       exitCodeFor(replica('a', { hidden: true }), replica('b', { result: 'absent' })),
     ).toBeUndefined();
@@ -68,10 +70,13 @@ describe('the exit code of explain', () => {
 test('the partitions that cluster placement counts per node add up to all replicas of all partitions', () => {
   const members = ['a', 'b', 'c', 'd'].map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
   const shares = countPartitionsPerNode(createPlacement(members, 3));
+  // Each of the 256 partitions has three replicas, of which one is the first.
   expect(shares.reduce((sum, { partitions }) => sum + partitions, 0)).toBe(3 * 256);
   expect(shares.reduce((sum, { first }) => sum + first, 0)).toBe(256);
 });
 
+// A `RateMeter` starts at 0 ms here. `update` takes the work done, in the unit of `total`, and the
+// number of items. The numbers that `switchTo` and `formatLine` take are the current time.
 describe('a progress line', () => {
   test('computes rate and time left only from the work of this run', () => {
     const meter = new RateMeter(
@@ -84,6 +89,7 @@ describe('a progress line', () => {
       },
       0,
     );
+    // Earlier runs did 500 units and 50 records. This run does 250 units and 25 records in 10 s.
     meter.update(750, 75);
     expect(meter.formatLine(10_000)).toBe('stored 75 records (75 %), 3/s, 10 s left');
   });
@@ -98,6 +104,7 @@ describe('a progress line', () => {
     const meter = new RateMeter({ verb: 'backed up', items: 'keys' }, 0);
     meter.switchTo('checked', 8_000);
     meter.update(600);
+    // The verb is the same, so the rate still counts from 8 s.
     meter.switchTo('checked', 9_000);
     expect(meter.formatLine(10_000)).toBe('checked 600 keys, 300/s');
   });

@@ -1,5 +1,15 @@
 // Tests how the SDK retries a request, and which error and outcome it reports. The fake nodes
 // follow scripts, and their refusals have the message "as told".
+//
+// `new FakeCluster()` has three nodes that share their records, and respond after 1 ms of virtual
+// time. Its optional arguments are the number of nodes and the replication factor. A `script` says
+// how the next calls are treated, one entry per call, and a node's `behavior` applies after that.
+// `cluster.sent` lists the calls that were sent, and `cluster.route` their nodes.
+// `runUntilResolved` advances the time until a promise resolves, and `runUntilSettled` returns the
+// promise's value or error.
+//
+// The `outcome` of a failure is `none` if the request certainly had no effect, and otherwise
+// `unknown`.
 
 import { getEventListeners } from 'node:events';
 import fc from 'fast-check';
@@ -72,7 +82,7 @@ describe('a request', () => {
     const tookMs = cluster.time.clock.monotonicMs() - startMs;
     expect(error).toMatchObject({ code: 'TIMED_OUT', outcome: 'unknown' });
     expect(tookMs).toBeGreaterThanOrEqual(3_000);
-    expect(tookMs).toBeLessThanOrEqual(3_030);
+    expect(tookMs).toBeLessThanOrEqual(3_030); // A timer checks deadlines every 10 ms.
     expect(cluster.sent.map(({ node }) => node).slice(0, 3)).toEqual(kv.preferenceOf('k'));
     for (const { timeoutMs, atMs } of cluster.sent) {
       expect(timeoutMs).toBe(Math.ceil(startMs + 3_000 - atMs));
@@ -96,6 +106,8 @@ describe('a request', () => {
     expect(error.message).toMatch(new RegExp(`${second}: no answer in \\d+ ms`));
   });
 
+  // The columns are the case, the last error code, the responses that follow two long error
+  // messages, and the time in the queue.
   test.each([
     ['between two attempts', 'UNAVAILABLE', [], 0],
     ['during an attempt', 'TIMED_OUT', [[undefined, 'no answer in 56 ms']], 0],
@@ -119,7 +131,13 @@ describe('a request', () => {
         message,
       }));
       const lastMessage = attempts.findLast(({ code }) => code !== undefined)?.message ?? '';
-      const message = formatFailureMessage(attempts, lastCode, lastMessage, 2_000, queuedMs);
+      const message = formatFailureMessage(
+        attempts,
+        lastCode,
+        lastMessage,
+        /* timeoutMs */ 2_000,
+        queuedMs,
+      );
       // 13 repetitions fit into the limit of 100 characters.
       expect(message).toMatch(/n1: UNAVAILABLE, earlier (reason ){13}\.\.\.;/);
       expect(message).toContain(last);
@@ -162,7 +180,7 @@ describe('a request', () => {
     test.each(['NO_QUORUM', 'RECORD_CORRUPT', 'UNAVAILABLE'] as const)(
       'fails with %s if that used up most of its time, and may have taken effect',
       async (code) => {
-        const error = await errorAfter(code, 900);
+        const error = await errorAfter(code, /* refusedMs */ 900);
         expect(error).toMatchObject({ code, outcome: 'unknown' });
         expect(error).toHaveProperty('message', expect.stringMatching(/^as told/));
         expect(error).toHaveProperty('version');
@@ -170,7 +188,9 @@ describe('a request', () => {
     );
 
     test('fails with TIMED_OUT if it was refused only at first', async () => {
-      expect(await errorAfter('NO_QUORUM', 300)).toMatchObject({ code: 'TIMED_OUT' });
+      expect(await errorAfter('NO_QUORUM', /* refusedMs */ 300)).toMatchObject({
+        code: 'TIMED_OUT',
+      });
     });
   });
 
@@ -208,6 +228,7 @@ describe('a request', () => {
 
   test('succeeds with its first attempt after it was hedged, and cancels the hedge', async () => {
     const cluster = new FakeCluster();
+    // A canceled call can still get its response, as if that were already on its way.
     cluster.respondsAfterCancel = true;
     const kv = await cluster.connect();
     const [first = '', second = ''] = kv.preferenceOf('k');
@@ -244,6 +265,7 @@ describe('the outcome of a request', () => {
   test.each(cases)('%s', async (_name, script, code, outcome) => {
     const cluster = new FakeCluster(1, 1);
     const twoNodes = new FakeCluster(2, 2);
+    // An attempt that hangs can only be hedged if there is a second node.
     const chosen = script[0]?.kind === 'hang' ? twoNodes : cluster;
     const kv = await chosen.connect();
     const [first = '', second = first] = kv.preferenceOf('k');
@@ -358,7 +380,7 @@ describe('a version that a node refuses', () => {
     const [before, after] = cluster.sent.map(({ record }) => versionOf(record));
     expect(compareVersions(before as Version, after as Version)).toBeLessThan(0);
     expect(written.version).toEqual(after);
-    expect(kv.cluster().clockOffsetMs).toBeCloseTo(60_000, -1);
+    expect(kv.cluster().clockOffsetMs).toBeCloseTo(60_000, -1); // Within 5 ms.
     expect((after as Version).wallMs).toBeGreaterThan((before as Version).wallMs + 59_000);
   });
 
@@ -379,7 +401,7 @@ describe('a version that a node refuses', () => {
     for (const node of cluster.nodes) node.behavior = refuse('CLOCK_DRIFT', 'none');
     const version: Version = { wallMs: 5, logical: 0, writerHi: 1, writerLo: 2 };
     const error = await runUntilSettled(cluster, kv.put('k', 'v', { version }));
-    // The write may have taken effect when it was sent a minute ago.
+    // A version from the caller marks a resend, and the earlier send may have taken effect.
     expect(error).toMatchObject({ code: 'CLOCK_DRIFT', outcome: 'unknown', version });
     expect(new Set(cluster.route).size).toBe(2);
     expect(cluster.sent).toHaveLength(2);
@@ -504,6 +526,7 @@ describe('under load,', () => {
     const count = 3_000;
     const puts = Array.from({ length: count }, (_, i) => kv.put(`key ${i}`, 'v'));
     const results = Promise.allSettled(puts);
+    // Past the default timeout of 5 s.
     await cluster.time.advance(6_000);
     await results;
     expect(cluster.sent.length).toBeLessThanOrEqual(count + count * RETRY_RATIO + RETRY_BURST);

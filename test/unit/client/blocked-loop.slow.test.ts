@@ -1,3 +1,6 @@
+// Uses a real node in another process, and blocks this process's event loop with `block`. The
+// outcome `none` means that a request had no effect.
+
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
@@ -10,7 +13,10 @@ function firstOf<T>(items: AsyncIterable<T>): Promise<IteratorResult<T>> {
   return items[Symbol.asyncIterator]().next();
 }
 
-/** After this turn, timers run before sockets are read. */
+/**
+ * Waits for the next event loop turn. If the loop is blocked right afterward, overdue timers run
+ * before sockets are read, so a deadline is noticed before the response that met it.
+ */
 function nextTurn(): Promise<void> {
   return new Promise((resolve) => {
     setImmediate(resolve);
@@ -40,6 +46,7 @@ describe('when the event loop was blocked past a deadline', () => {
       kv.counter('n').add(1, within),
       firstOf(kv.scan({ prefix: 'k', ...within })),
     ]);
+    // Let the SDK send the requests.
     for (let turn = 0; turn < 10; turn++) await nextTurn();
     cluster.node('n1').signal('SIGCONT');
     block(2_000);

@@ -1,3 +1,6 @@
+// Tests which nodes the SDK calls in a cluster of cells, with fake nodes in virtual time. The cells
+// are n1 to n3, n4 to n6, and n7 to n9. `kv.preferenceOf(key)` lists the replicas of a key.
+
 import { describe, expect, test } from 'vitest';
 import { formCells } from '../../../src/core/cluster/cells.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -13,7 +16,7 @@ describe.each([
 ])('in a cluster of %s', (_, nodes) => {
   async function connect() {
     const cluster = new FakeCluster(9);
-    cluster.members = formCells(cluster.members, 3).slice(0, nodes);
+    cluster.members = formCells(cluster.members, /* replication */ 3).slice(0, nodes);
     const kv = await cluster.connect();
     /** Makes the call for all keys in one event loop turn, and returns the nodes that got calls. */
     const listCalledNodes = async (call: (key: string) => Promise<unknown>) => {
@@ -29,6 +32,7 @@ describe.each([
     const { cluster, kv, listCalledNodes } = await connect();
     const put = (key: string) => kv.put(key, 'v', { consistency: 'LINEARIZABLE' });
     expect(await listCalledNodes(put)).toEqual(['n1', 'n4', 'n7']);
+    // Stop n7.
     cluster.node('n7').setUp(false);
     await cluster.time.advance(10);
     expect(await listCalledNodes(put)).toEqual(['n1', 'n4', 'n8']);
@@ -39,7 +43,7 @@ describe.each([
     const { members, preference } = createPlacement(cluster.members, 3);
     expect(await listCalledNodes(async (key) => (await kv.lock(key)).release())).toHaveLength(3);
     for (const { key, node } of cluster.sent) {
-      const list = preference[partitionOf(hashKey(Buffer.from(key), false))];
+      const list = preference[partitionOf(hashKey(Buffer.from(key), /* keyGroups */ false))];
       expect(kv.preferenceOf(key)).toEqual(list?.map((index) => members[index]?.id));
       expect(node).toBe(kv.preferenceOf(key)[0]);
     }

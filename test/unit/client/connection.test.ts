@@ -1,3 +1,15 @@
+// Tests how a connection opens, chooses nodes, corrects its clock, and closes.
+//
+// `new FakeCluster()` has three nodes that share their records, and respond after 1 ms of virtual
+// time. Its optional arguments are the number of nodes and the replication factor.
+// `node.setUp(false)` stops a node, and its `behavior` says how it treats calls. `cluster.route`
+// lists the nodes that were called. `runUntilResolved` advances the time until a promise resolves,
+// and `runUntilSettled` returns the promise's value or error.
+//
+// The SDK pings every node every 2 s, to learn its clock, distance and state. Waits of a few
+// seconds let these pings happen. `toBeCloseTo(x, -1)` allows a difference of 5 ms. The `outcome`
+// of a failure is `none` if the request certainly had no effect, and otherwise `unknown`.
+
 import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
@@ -99,6 +111,7 @@ describe('connecting', () => {
 
   test('adopts the first identity that it hears, and uses further nodes once they know it', async () => {
     const cluster = new FakeCluster();
+    // An empty identity means that the node does not know it yet. n2 reports the default, `aa`.
     for (const id of ['n1', 'n3']) cluster.node(id).clusterIdentity = '';
     const kv = await cluster.connect({ endpoints: 'n1:7101,n2:7101,n3:7101' });
     await cluster.time.advance(100);
@@ -189,6 +202,7 @@ describe('a connection', () => {
     const kv = await cluster.connect();
     const node = cluster.node('n1');
     node.behavior = { kind: 'hang', stores: false };
+    // As many as the request window holds.
     const puts = Array.from({ length: 2_048 }, (_, i) => kv.put(`key ${i}`, 'v'));
     node.setUp(false);
     node.behavior = { kind: 'serve' };
@@ -222,6 +236,7 @@ describe('a connection', () => {
       await runUntilResolved(cluster, kv.get('k'));
       return cluster.route.at(-1);
     };
+    // A node's distance is the minimum of its last three round trips.
     for (const roundTripMs of [1, 200, 1, 200, 200, 1]) {
       expect(await routeAfterPing(roundTripMs)).toBe(first);
     }
@@ -343,6 +358,7 @@ describe('closing', () => {
     await runUntilResolved(cluster, closed);
     expect(cluster.nodes.every(({ links }) => links.size === 0)).toBe(true);
     await cluster.time.advance(1_000);
+    // No timer is left.
     expect(cluster.time.waiting).toBe(0);
   });
 

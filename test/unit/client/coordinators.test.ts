@@ -1,3 +1,7 @@
+// All clients send the LINEARIZABLE requests for a key to the same replica, its preferred
+// coordinator, so that their Paxos rounds do not compete. The nodes here are fakes in virtual time.
+// `cluster.sent` lists the calls that were sent, and `cluster.route` their nodes.
+
 import { describe, expect, test } from 'vitest';
 import { computeCoordinatorOrder } from '../../../src/client/connection/discovery/coordinator-order.js';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
@@ -9,7 +13,7 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
 describe('the preferred coordinator', () => {
   test.each([3, 5, 9])('of a key is one replica for all clients, with %i nodes', async (nodes) => {
-    const cluster = new FakeCluster(nodes, 3);
+    const cluster = new FakeCluster(nodes, /* replicationFactor */ 3);
     const [kv, other] = [await cluster.connect(), await cluster.connect()];
     const requests = KEYS.flatMap((key) => [
       kv.put(key, 'v', LINEARIZABLE),
@@ -20,6 +24,7 @@ describe('the preferred coordinator', () => {
     expect(cluster.sent).toHaveLength(requests.length);
     for (const { key, node } of cluster.sent) expect(kv.preferenceOf(key)).toContain(node);
     expect(new Set(cluster.sent.map(({ key, node }) => key + node)).size).toBe(KEYS.length);
+    // With three nodes, all keys have the same replicas, and so the same coordinator.
     expect(new Set(cluster.route).size).toBe(nodes === 3 ? 1 : nodes);
   });
 
@@ -36,9 +41,11 @@ describe('the preferred coordinator', () => {
     };
     const [preferred = ''] = await coordinators();
     cluster.node(preferred).behavior = { kind: 'hang', stores: false };
+    // These puts still go to the silent node first, and are then hedged to its successor.
     const [, successor] = await coordinators();
     expect(await coordinators()).toEqual([successor]);
     cluster.node(preferred).behavior = { kind: 'serve' };
+    // Long enough for a probe to find that the node has recovered.
     await cluster.time.advance(10_000);
     expect(await coordinators()).toEqual([preferred]);
   });
@@ -62,6 +69,8 @@ describe('the preferred coordinator', () => {
         address: '',
         zone: `z${i % zones}`,
       }));
+      // The index of each partition's preferred coordinator. No node may exceed an even share by
+      // 15%.
       const firsts = computeCoordinatorOrder(createPlacement(members, 3)).map(([first]) => first);
       const shares = members.map((_, at) => firsts.filter((first) => first === at).length);
       expect(Math.max(...shares)).toBeLessThan((1.15 * PARTITIONS) / nodes);

@@ -1,5 +1,15 @@
 // Tests `kv.counter` against fake nodes, in virtual time. Current nodes add to a counter
 // themselves. With older nodes, the SDK reads the counter and replaces it by compare-and-set.
+//
+// A `script` says how the next calls are treated, one entry per call, and a node's `behavior`
+// applies after that. A call that hangs gets no response, but takes effect if `stores` is set.
+// `cluster.knows` lists the features that the nodes report, and `cluster.adds` says whether they
+// really can add. `runUntilResolved` advances the time until a promise resolves, and
+// `runUntilSettled` returns the promise's value or error.
+//
+// The `outcome` of a failure is `none` if the request certainly had no effect, and otherwise
+// `unknown`. `kv.outcome` then tells whether the request was `applied`, `lost` its compare-and-set,
+// or will `never` take effect.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -183,6 +193,7 @@ describe('additions of one connection to one key', () => {
     expect(cluster.sent).toHaveLength(1);
   });
 
+  // Each case makes 200 calls. The last column is their sum.
   test.each<[string, (kv: Kv<string>, n: number) => Promise<unknown>, number]>([
     [
       'their time to live',
@@ -218,6 +229,8 @@ describe('additions of one connection to one key', () => {
     const adds = Array.from({ length: 201 }, (_, n) => counter.add(n % 2 ? -1 : 1));
     const sums = await runUntilResolved(cluster, Promise.all(adds));
     expect(sums).toEqual(adds.map((_, n) => (n % 2 ? 0 : 1)));
+    // Signs are mixed in one write only once the counter is known to be far from overflowing. So the
+    // first additions are sent separately, each as a put.
     expect(kindsSentTo(cluster)).toEqual(['put', 'put', 'put']);
   });
 

@@ -1,3 +1,7 @@
+// Tests the SDK's expiry options against fake nodes, in virtual time. `cluster.script` says how the
+// next calls are treated, and `cluster.sent` lists the calls. `runUntilResolved` advances the time
+// until a promise resolves, and `runUntilSettled` returns the promise's value or error.
+
 import { describe, expect, test } from 'vitest';
 import type { Entry } from '../../../src/client/api/types/options.js';
 import type { KvError } from '../../../src/core/errors.js';
@@ -48,6 +52,8 @@ describe('a value that is put with ttlMs', () => {
   test('counts its ttlMs from the new version if it is stamped again, whereas an expiresAtMs stays', async () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
+    // This refusal makes the SDK stamp the write again. The outcome `none` says that it had no
+    // effect.
     const refuse = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' } as const;
     cluster.script = [refuse];
     await runUntilResolved(cluster, kv.put('k', 'v', { ttlMs: 1_000 }));
@@ -139,6 +145,7 @@ describe('a value that expires and is changed in place', () => {
     const touch = kv.atomic('n', (value) => value, { ttlMs: 60_000 });
     expect(await runUntilResolved(cluster, touch)).toMatchObject({ value: '5', changed: true });
     expect(await readExpiry()).toBeGreaterThanOrEqual((expiresAtMs ?? 0) + 1_000);
+    // With ttlMs, the callback can still delete the key, and an absent key stays unchanged.
     const removed = kv.atomic('n', () => undefined, { ttlMs: 1_000 });
     expect(await runUntilResolved(cluster, removed)).toMatchObject({ changed: true });
     const absent = kv.atomic('n', (value) => value, { ttlMs: 1_000 });

@@ -1,4 +1,16 @@
 // Tests when the SDK probes a silent node, finds it lagging, and hedges its requests.
+//
+// `new FakeCluster()` has three nodes that share their records, and respond after 1 ms of virtual
+// time. Its optional arguments are the number of nodes and the replication factor. A `script` says
+// how the next calls are treated, one entry per call, and a node's `behavior` applies after that.
+// `cluster.sent` lists the calls that were sent, and `cluster.route` their nodes.
+// `link.respondToPending` ends the calls that hang. `runUntilResolved` advances the time until a
+// promise resolves, and `runUntilSettled` returns the promise's value or error.
+//
+// A node is probed after 30 ms of silence, or 100 ms for LINEARIZABLE requests. A lagging node is
+// probed again at least every 2 s, so a wait of several seconds lets the SDK notice a recovery. A
+// race with `'waiting'` checks that a promise has already resolved. The `outcome` of a failure is
+// `none` if the request certainly had no effect, and otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -52,6 +64,7 @@ describe('a node that falls silent', () => {
     await cluster.time.advance(3_000);
     await getAll();
     expect(listLagging(kv)).toEqual([]);
+    // n1 gets its share again, which is about a third of the 300 keys.
     expect(keysAtN1().length).toBeGreaterThan(50);
   });
 
@@ -66,6 +79,8 @@ describe('a node that falls silent', () => {
     const { cluster, kv } = await connectAndWarmUp();
     cluster.script = [HANG];
     await runUntilResolved(cluster, kv.get(ACCESS_KEY));
+    // A probe normally reads the key after that of the request, and the fake cluster does not list
+    // such reads. Here it lists more than the request and its hedge.
     expect(cluster.sent.length).toBeGreaterThan(2);
     for (const { key } of cluster.sent) expect(key).toMatch(/access$/);
   });
@@ -116,6 +131,7 @@ describe('a probe that fails with a permanent error', () => {
   test('does not keep a silent node from being found lagging', async () => {
     const { cluster, kv } = await connectAndWarmUp();
     const [first = ''] = kv.preferenceOf('k');
+    // The node serves the get slowly, and refuses the probes.
     Object.assign(cluster.node(first), {
       script: [{ kind: 'serve', delayMs: 900 }],
       behavior: REFUSE,
@@ -185,7 +201,8 @@ async function sendBurst(delayMs: number, timeoutMs = 5_000) {
 
 describe('a burst of LINEARIZABLE requests', () => {
   test('has only one batch hedged while its node is briefly slow, and does not delay a later hedge', async () => {
-    const { cluster, kv, coordinator, puts } = await sendBurst(800);
+    const { cluster, kv, coordinator, puts } = await sendBurst(/* delayMs */ 800);
+    // The coordinator recovers after 800 ms in all, before any hedge has had its response.
     await cluster.time.advance(650);
     for (const node of cluster.nodes) node.behavior = SERVE;
     for (const link of coordinator.links) link.respondToPending(APPLIED);
@@ -201,7 +218,7 @@ describe('a burst of LINEARIZABLE requests', () => {
   });
 
   test('is hedged at once if its timeout is too short to wait', async () => {
-    const { cluster, puts } = await sendBurst(600, 1_000);
+    const { cluster, puts } = await sendBurst(/* delayMs */ 600, /* timeoutMs */ 1_000);
     expect(await runUntilResolved(cluster, puts)).toHaveLength(2_000);
   });
 
@@ -233,6 +250,7 @@ async function putWithRefusedHedge() {
 describe('a write whose hedge is refused', () => {
   test('succeeds if the first attempt does, at any time before the deadline', async () => {
     const { cluster, put, link } = await putWithRefusedHedge();
+    // Until shortly before the timeout of 8 s.
     await cluster.time.advance(7_000);
     link.respondToPending(APPLIED);
     expect(await runUntilSettled(cluster, put)).toHaveProperty('version');

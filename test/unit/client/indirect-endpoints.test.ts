@@ -1,4 +1,8 @@
 // Tests endpoints that are not a node's own address, such as a load balancer.
+//
+// The nodes are fakes in virtual time, at n1:7101 to n3:7101. `cluster.aliases` makes an endpoint
+// lead to another address, `cluster.opened` lists every dial, and `cluster.route` the nodes that
+// were called.
 
 import { describe, expect, test } from 'vitest';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
@@ -20,7 +24,7 @@ async function throughBalancer(isHidden: boolean) {
 }
 
 test('a link through a balancer is replaced by a direct link to its node', async () => {
-  const { links } = await throughBalancer(false);
+  const { links } = await throughBalancer(/* isHidden */ false);
   expect(links()).toEqual(['n1:7101', 'n2:7101', 'n3:7101']);
 });
 
@@ -31,6 +35,7 @@ test('a member gets its link again after its address has led to another member',
   const connected = () => kv.cluster().members.map((member) => member.connected);
   expect(connected()).toEqual([true, false, true]);
   cluster.aliases.clear();
+  // Just over the interval at which the SDK pings its nodes.
   await cluster.time.advance(2_100);
   expect(connected()).toEqual([true, true, true]);
 });
@@ -45,9 +50,10 @@ test('an address that leads to a former member is not dialed in a loop', async (
 });
 
 test('the unreachable address of a node behind a balancer is dialed rarely, but at once when the link through the balancer fails', async () => {
-  const { cluster, links } = await throughBalancer(true);
+  const { cluster, links } = await throughBalancer(/* isHidden */ true);
   await cluster.time.advance(10_000);
   expect(links()).not.toContain('n1.lan:1');
+  // Stopping n1 breaks the link through the balancer.
   cluster.node('n1').setUp(false);
   expect(links()).toContain('n1.lan:1');
 });
@@ -57,7 +63,7 @@ describe('a client that reaches only a balancer', () => {
     ['is frozen', FROZEN],
     ['has no majority', CUT_OFF],
   ])('is served by another node within half a second if its node %s', async (_, behavior) => {
-    const { cluster, kv } = await throughBalancer(true);
+    const { cluster, kv } = await throughBalancer(/* isHidden */ true);
     cluster.node('n1').behavior = behavior;
     cluster.aliases.set(BALANCER, 'n2:7101');
     await runUntilResolved(cluster, kv.put('k', 'v', { timeoutMs: 500 }));
@@ -65,7 +71,7 @@ describe('a client that reaches only a balancer', () => {
   });
 
   test('dials with backoff and keeps no further link, if the balancer has only that node', async () => {
-    const { cluster, kv, dials, links } = await throughBalancer(true);
+    const { cluster, kv, dials, links } = await throughBalancer(/* isHidden */ true);
     cluster.node('n1').behavior = FROZEN;
     const puts = Array.from({ length: 100 }, (_, i) => kv.put(`k${i}`, 'v', { timeoutMs: 10_000 }));
     await runUntilSettled(cluster, Promise.allSettled(puts));
@@ -75,7 +81,7 @@ describe('a client that reaches only a balancer', () => {
   });
 
   test('does not dial for a node that is only far away', async () => {
-    const { cluster, kv, dials } = await throughBalancer(true);
+    const { cluster, kv, dials } = await throughBalancer(/* isHidden */ true);
     cluster.node('n1').roundTripMs = 400;
     cluster.node('n1').behavior = { kind: 'serve', delayMs: 400 };
     // By then the client knows the distance, and rereads the member list only every 30 s.

@@ -1,12 +1,17 @@
+// `ItemIterator` turns pages into single items, and passes each through a function, here `read`. It
+// must behave exactly like the generator `iterateWithGenerator`.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { ItemIterator } from '../../../src/client/keys/bulk/item-iterator.js';
 
-/** Pages of numbers, and whether fetching the last one fails. The number 7 cannot be read. */
-const pages = fc.array(fc.array(fc.nat(7), { maxLength: 3 }), { maxLength: 4 });
+const UNREADABLE_ITEM = 7;
+/** Pages of numbers, of which some cannot be read. */
+const pages = fc.array(fc.array(fc.nat(UNREADABLE_ITEM), { maxLength: 3 }), { maxLength: 4 });
 /** How many items are requested at the same time, in each step. 0 ends the iteration. */
 const scripts = fc.array(fc.constantFrom(1, 1, 1, 2, 3, 5, 0), { maxLength: 8 });
 
+/** A source of pages. With `fails`, it throws after its last page. */
 class Pages {
   isClosed = false;
 
@@ -29,7 +34,7 @@ class Pages {
 }
 
 function read(item: number): string {
-  if (item === 7) throw new Error('cannot be read');
+  if (item === UNREADABLE_ITEM) throw new Error('cannot be read');
   return `item ${item}`;
 }
 
@@ -72,7 +77,7 @@ test('an ItemIterator behaves as an async generator, whatever the order of calls
 });
 
 test('leaving the iteration early closes the source of the pages', async () => {
-  const source = new Pages([[1, 2], [3]], false);
+  const source = new Pages([[1, 2], [3]], /* fails */ false);
   for await (const item of new ItemIterator(source.fetch(), read)) {
     expect(item).toBe('item 1');
     break;

@@ -1,3 +1,7 @@
+// Tests the JSON codecs against fake nodes, in virtual time. `runUntilResolved` advances the time
+// until a promise resolves, and `runUntilSettled` returns the promise's value or error.
+// `cluster.sent` lists the calls that were sent.
+
 import * as v from 'valibot';
 import { describe, expect, test } from 'vitest';
 import {
@@ -16,6 +20,7 @@ interface User {
   readonly visits?: number;
 }
 
+/** Connects, and stores Eve under the key `k`. */
 async function connected() {
   const cluster = new FakeCluster();
   const kv = (await cluster.connect()).withCodec(jsonCodec);
@@ -25,6 +30,7 @@ async function connected() {
 
 describe('a promise instead of a value is rejected before anything is written, in', () => {
   const ada = Promise.resolve({ name: 'Ada' });
+  // A faulty codec, whose `decode` returns a promise.
   const lazy: Codec<unknown> = {
     name: 'lazy',
     encode: (value) => textCodec.encode(String(value)),
@@ -52,6 +58,7 @@ describe('a promise instead of a value is rejected before anything is written, i
       const error = await runUntilSettled(cluster, write(kv) as Promise<unknown>);
       expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
       expect((error as KvError).message).toContain('promise');
+      // The only put is that of the setup.
       expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(1);
       expect(await runUntilResolved(cluster, kv.get('k'))).toEqual({ name: 'Eve' });
     },

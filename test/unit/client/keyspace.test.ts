@@ -1,5 +1,15 @@
 // Tests the SDK's plain operations on keys against fake nodes, in virtual time: single requests,
 // the validation of their arguments, bulk calls and scans.
+//
+// `new FakeCluster()` has three nodes that share their records, and respond after 1 ms of virtual
+// time. Its optional arguments are the number of nodes and the replication factor. A `script` says
+// how the next calls are treated, one entry per call, and a node's `behavior` applies after that. A
+// node's refusal has the message "as told". `cluster.sent` and `cluster.scans` list the calls that
+// were sent. `runUntilResolved` advances the time until a promise resolves, and `runUntilSettled`
+// returns the promise's value or error.
+//
+// The `outcome` of a failure is `none` if the request certainly had no effect, and otherwise
+// `unknown`.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -326,6 +336,7 @@ describe('the operations of a bulk call', () => {
     }
     const entries = Array.from({ length: 2_000 }, (_, i) => [`key ${i}`, 'v'] as const);
     const error = await runUntilSettled(cluster, kv.putMany(entries));
+    // The outcome is unknown, because other puts were still in flight at the first refusal.
     expect(error).toMatchObject({ code: 'NOT_SUPPORTED', outcome: 'unknown' });
     expect((error as KvError).message).toMatch(/^entries\[\d+\]: as told/);
     expect(cluster.sent).toHaveLength(MAX_IN_FLIGHT);
@@ -388,6 +399,7 @@ describe('a scan', () => {
         async (keys, options, pageLimit) => {
           const cluster = new FakeCluster(1, 1);
           const kv = await connectWithKeys(cluster, keys);
+          // The node may return shorter pages than the SDK asks for.
           cluster.pageLimit = pageLimit;
           const found = await collectScan(cluster, kv.scan(options));
           const expected = keys

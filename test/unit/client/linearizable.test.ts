@@ -1,6 +1,16 @@
 // Tests the SDK's side of LINEARIZABLE requests against fake nodes, in virtual time. A write is
 // *forgotten* if its key's deduplication table can no longer tell whether it took effect. The nodes
 // then refuse the write with REFUSED, as they do if its version is too low.
+//
+// A `script` says how the next calls are treated, one entry per call, and a node's `behavior`
+// applies after that. A call that hangs gets no response, but takes effect if `stores` is set.
+// `cluster.sent` lists the calls, and `cluster.records` has the stored records by key, in
+// hexadecimal. `runUntilResolved` advances the time until a promise resolves, and `runUntilSettled`
+// returns the promise's value or error.
+//
+// The `outcome` of a failure is `none` if the request certainly had no effect, and otherwise
+// `unknown`. `kv.outcome` then tells whether the request was `applied`, `lost` its compare-and-set,
+// will `never` take effect, or is `forgotten`. A request id has the form VERSION@KEY.
 
 import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
@@ -133,12 +143,12 @@ describe('a write that is sent again with its version', () => {
       for (const forget of waysToForget) {
         await runUntilResolved(cluster, kv.delete('k', LINEARIZABLE));
         for (const node of cluster.nodes) node.behavior = STORE_AND_HANG;
-        const stamp = versionForRetry(await runUntilSettled(cluster, write()));
+        const retryOptions = versionForRetry(await runUntilSettled(cluster, write()));
         for (const node of cluster.nodes) node.behavior = { kind: 'serve' };
         expect(await runUntilResolved(cluster, kv.get('k'))).toBe('v');
         await runUntilResolved(cluster, forget());
-        const again = await runUntilSettled(cluster, write(stamp));
-        expect(again).toMatchObject({ code: 'REFUSED', outcome: 'unknown', ...stamp });
+        const again = await runUntilSettled(cluster, write(retryOptions));
+        expect(again).toMatchObject({ code: 'REFUSED', outcome: 'unknown', ...retryOptions });
       }
     }
   });
@@ -183,6 +193,7 @@ describe('a compare-and-set', () => {
     expect(await cas({ expect: { value: 'a' } }, 'b')).toMatchObject({ swapped: true });
     const { version } = first;
     expect(await cas({ expect: { version } }, 'c')).toMatchObject({ found: { value: 'b' } });
+    // Without a new value, a compare-and-set deletes the key.
     expect(await cas({ expect: { value: 'b' } })).toMatchObject({ swapped: true });
     expect(await cas({ expect: { version } })).toMatchObject({ swapped: false, found: undefined });
     const outcome = await runUntilResolved(cluster, kv.outcome(lost.requestId));

@@ -1,4 +1,10 @@
 // Tests the SDK's locks and elections against fake nodes, in virtual time.
+//
+// A node's `behavior` says how it treats calls, unless `cluster.script` has an entry for the next
+// call. A call that hangs gets no response, but takes effect if `stores` is set. `cluster.kill(kv)`
+// drops all further calls of a connection, as if its process had died. `runUntilResolved` advances
+// the time until a promise resolves, and `runUntilSettled` returns the promise's value or error.
+// The lock `jobs` is stored under the key `lock/jobs`.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -54,6 +60,7 @@ describe('a lock', () => {
     expect(early).toMatchObject({ code: 'TIMED_OUT' });
     await cluster.time.advance(200);
     const observed = other.election('chief').observe()[Symbol.asyncIterator]();
+    // The value undefined means that there is no leader.
     expect(await runUntilResolved(cluster, observed.next())).toEqual({
       done: false,
       value: undefined,
@@ -127,6 +134,7 @@ describe('a lock', () => {
             maxHolders = Math.max(maxHolders, ++holders);
             // Works until it is done or the lock is lost.
             await new Promise<void>((resolve) => {
+              // Longer than ttlMs, so that the lock must be renewed.
               cluster.time.timers.after(1_700, resolve);
               lock.signal.addEventListener('abort', () => resolve());
             });
@@ -221,6 +229,7 @@ describe('a lock', () => {
     const kv = await cluster.connect();
     const lock = await runUntilResolved(cluster, kv.lock('jobs', { ttlMs: 3_000 }));
     await runUntilResolved(cluster, kv.delete('lock/jobs', { consistency: 'LINEARIZABLE' }));
+    // The holder notices at its next renewal.
     await cluster.time.until(() => lock.signal.aborted, 1_100);
     expect(await runUntilResolved(cluster, kv.get('lock/jobs'))).toBeUndefined();
   });
@@ -253,9 +262,11 @@ describe('a lock', () => {
     for (const isUp of [false, true]) for (const node of cluster.nodes) node.setUp(isUp);
     const startMs = cluster.time.clock.monotonicMs();
     await runUntilResolved(cluster, kv.lock('jobs'));
+    // Far sooner than the first lock's ttlMs, so that lock has been released.
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(10_000);
   });
 
+  // The shortest ttlMs is 100.
   test.each([
     ['', {}],
     ['jobs', { ttlMs: 99 }],
@@ -293,6 +304,7 @@ describe('an election', () => {
       await runUntilResolved(cluster, (await runUntilResolved(cluster, again)).resign());
     }
     const { tookMs } = await timed(cluster, electionOfA.campaign('a'));
+    // A leader that has resigned pauses briefly, to give other candidates a chance.
     expect(tookMs).toBeLessThan(200 + SLACK_MS);
   });
 

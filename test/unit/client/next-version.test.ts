@@ -1,4 +1,12 @@
 // Checks the rules of `nextVersion` against every combination of event, kind of write and state.
+//
+// `nextVersion` decides which version a write has after an event, such as a wait or an error. It
+// returns `keep`, `keep-at-any-age` (nodes must no longer reject the version for its age), `renew`
+// (a new version from the clock), or a specific version.
+//
+// In the state of a write, `isVersionExposed` means that a caller gave or saw the version, and
+// `wasOnlyDelayed` that the version is too old because of a delay rather than a wrong clock.
+// `belowLaterWrite` is a version just below that of a later write of the key, if there is one.
 
 import { describe, expect, test, vi } from 'vitest';
 import {
@@ -12,11 +20,14 @@ import { ERROR_CODES, type ErrorCode } from '../../../src/core/errors.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
 import { runUntilSettled } from './run-until.js';
 
-const BELOW = { wallMs: 1, logical: 0, writerHi: 1, writerLo: 1 };
+const BELOW_LATER_WRITE = { wallMs: 1, logical: 0, writerHi: 1, writerLo: 1 };
 const CODES = Object.keys(ERROR_CODES) as ErrorCode[];
 const EVENTS: VersionEvent[] = ['connected', 'waited-for-key', 'waited-for-permit', ...CODES];
 
-/** For each kind of write, the events after which its version may be too low or too high. */
+/**
+ * For each kind of write, the events after which its version may be too low or too high. `commit`
+ * is a transaction's commit, and `linear` a LINEARIZABLE write of one key.
+ */
 const RISKY_EVENTS: Record<string, readonly VersionEvent[]> = {
   plain: ['connected', 'CLOCK_DRIFT', 'waited-for-key'],
   commit: ['connected', 'CLOCK_DRIFT', 'REFUSED'],
@@ -39,7 +50,7 @@ const CASES = Object.entries(RISKY_EVENTS).flatMap(([kind, riskyEvents]) =>
       fresh: (bits & 1) > 0,
       isVersionExposed: (bits & 2) > 0,
       wasOnlyDelayed: (bits & 4) > 0,
-      belowLaterWrite: (bits & 8) > 0 ? BELOW : undefined,
+      belowLaterWrite: (bits & 8) > 0 ? BELOW_LATER_WRITE : undefined,
     })),
   ),
 );
@@ -53,6 +64,7 @@ const isOvertaken = (write: Case) =>
   write.event === 'CLOCK_DRIFT' && !write.isLinearizable && write.belowLaterWrite !== undefined;
 
 describe('after every event and in every state,', () => {
+  // Each rule has a filter for the cases to which it applies, and the results that it allows.
   test.each<[string, (write: Case) => boolean, NextVersion[]]>([
     ['a write that may have taken effect keeps its version', (write) => !write.fresh, KEPT],
     ['a version that a caller has seen is kept', (write) => write.isVersionExposed, KEPT],
@@ -64,7 +76,7 @@ describe('after every event and in every state,', () => {
     [
       'a plain write that is rejected for clock drift stays below a later write of its key',
       isOvertaken,
-      [...KEPT, BELOW],
+      [...KEPT, BELOW_LATER_WRITE],
     ],
     [
       'no other write derives its version from another',
@@ -74,7 +86,7 @@ describe('after every event and in every state,', () => {
     [
       'the age limit is lifted for an unchanged version only if a delay made the version old',
       (write) => !isRejectedForDelay(write),
-      ['keep', 'renew', BELOW],
+      ['keep', 'renew', BELOW_LATER_WRITE],
     ],
     [
       'a delayed write is not rejected for its age again',
@@ -89,7 +101,7 @@ describe('after every event and in every state,', () => {
     [
       'any other version that may be wrong is replaced',
       (write) => mayChange(write) && !isRejectedForDelay(write),
-      ['renew', BELOW],
+      ['renew', BELOW_LATER_WRITE],
     ],
   ])('%s', (_, applies, allowed) => {
     const cases = CASES.filter(applies);
@@ -99,8 +111,8 @@ describe('after every event and in every state,', () => {
 });
 
 /**
- * For each error code, adds 1 to a counter. The first attempt is applied but meets `loss`, and the
- * retry fails with the code. Returns the codes after which the counter is not 1.
+ * For each error code, adds 1 to a counter. The first attempt is applied but its response is lost
+ * (`loss`), and the retry fails with the code. Returns the codes after which the counter is not 1.
  */
 async function findMiscounts(loss: Behavior): Promise<Set<ErrorCode>> {
   const miscounts = new Set<ErrorCode>();

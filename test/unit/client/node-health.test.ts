@@ -1,3 +1,7 @@
+// `NodeHealth` is the SDK's view of one node. All arguments are the current time in milliseconds.
+// `beginProbe` returns whether a probe may start, and the probe ends with `becomeLagging` or
+// `becomeHealthy`. The next probe must wait for `SILENCE_MS.plain`.
+
 import { expect, test } from 'vitest';
 import { NodeHealth } from '../../../src/client/connection/nodes/node-health.js';
 import { SILENCE_MS } from '../../../src/client/connection/tuning.js';
@@ -38,6 +42,7 @@ test('a node that failed a request counts as failing for a second or until its l
     true,
     false,
   ]);
+  // Once the link has reopened, the node is no longer failing, even within that second.
   health.onOpened();
   expect(health.isLaggingOrFailing(1)).toBe(false);
 });

@@ -1,5 +1,10 @@
 // Tests `ClientOperation`, the base class of the SDK's requests, through a connection to fake
 // nodes.
+//
+// The nodes run in virtual time, and a script says how they treat the next calls, one entry per
+// call. After the script, they serve each call in 1 ms. Their refusals have the message "as told".
+// `settle` advances the time until a promise has a value or an error, and returns that. The
+// `outcome` of a failure is `none` if the request certainly had no effect, and otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -54,7 +59,10 @@ async function connectRecording(script: Behavior[], nodes = 1, options?: Partial
   };
 }
 
-/** A tracer that records each span when it ends, such as `Put UNAVAILABLE` for an attempt. */
+/**
+ * A tracer that records each span when it ends, with its status. `put ok` is the span of a whole
+ * operation, and `Put UNAVAILABLE`, with a capital, that of one attempt.
+ */
 function createTracer(): { trace: TraceApi; ended: string[] } {
   const ended: string[] = [];
   const context = { traceId: 'a'.repeat(32), spanId: 'b'.repeat(16), traceFlags: 1 };
@@ -77,6 +85,9 @@ function createTracer(): { trace: TraceApi; ended: string[] } {
 }
 
 describe('an operation', () => {
+  // "Shares a coordinator" means that all clients send the request to the same node. "Is batched"
+  // means that it may follow other writes to their node. A linear write is a LINEARIZABLE write of
+  // one key.
   test.each([
     ['get', 'QUORUM', []],
     ['get', 'LINEARIZABLE', ['shares a coordinator']],
@@ -106,6 +117,7 @@ describe('an operation', () => {
         'is waiting for replicas': isWaitingForReplicas,
       };
       expect(Object.entries(all).flatMap(([fact, holds]) => (holds ? fact : []))).toEqual(facts);
+      // The size is that of the key and the record. A batched write counts with the same size.
       expect([bytes, batchedBytes || bytes]).toEqual(['key'.length + record.length, bytes]);
     },
   );
@@ -121,6 +133,8 @@ describe('an operation', () => {
     expect(attempts.map(({ options }) => options.openMs)).toEqual([0, 7, 0]);
   });
 
+  // An operation holds a permit of the request window while its state is `running`.
+  // `isWaitingForReplicas` means that it has released the permit.
   test('that lacks a quorum releases its permit', async () => {
     const { cluster, kv, firstOperation, settle } = await connectRecording([refuse('NO_QUORUM')]);
     const put = kv.put('k', 'v');
@@ -214,9 +228,12 @@ describe('a write', () => {
     await settle(put);
     const [before, after] = versions() as [Version, Version];
     expect(compareVersions(after, before) === 0).toBe(isKept);
+    // `maxLagMs` is the age at which a node rejects the version. 0 means no limit.
     expect(attempts[1]?.options.maxLagMs).toBe(isKept ? 0 : (ttlMs ?? 0) / 10);
   });
 
+  // The columns are the case, the options, the error before the last CLOCK_DRIFT, and the number of
+  // attempts.
   test.each([
     [
       'gives up after two if its caller gave the version',
@@ -242,7 +259,7 @@ describe('a write', () => {
 
   test.each([
     ['with a new version', false],
-    ['with the same version if that is pinned', true],
+    ['with the same version if that is pinned because a caller has seen it', true],
   ])('is retried right after the first handshake, %s', async (_, isPinned) => {
     const { cluster, kv, firstOperation, versions, settle } = await connectRecording([
       refuse('UNAVAILABLE'),
@@ -260,6 +277,7 @@ describe('a write', () => {
 });
 
 describe('the error of an operation', () => {
+  // The last two columns say whether the error has a version and a request id.
   test.each([
     ['QUORUM', 'none', false, false],
     ['QUORUM', 'unknown', true, false],
@@ -286,6 +304,7 @@ describe('the error of an operation', () => {
     },
   );
 
+  // The columns are the case, the first calls, all later calls, and the expected code.
   test.each<[string, Behavior[], Behavior, ErrorCode]>([
     ['UNAVAILABLE from every node', [], refuse('UNAVAILABLE'), 'UNAVAILABLE'],
     ['OVERLOADED and then no response', [refuse('OVERLOADED')], HANG, 'TIMED_OUT'],
@@ -305,7 +324,7 @@ describe('the error of an operation', () => {
   ])('that reaches its deadline after %s names the main cause', async (_, before, rest, code) => {
     const { kv, settle } = await connectRecording(
       [...before, ...Array<Behavior>(30).fill(rest)],
-      3,
+      /* nodes */ 3,
     );
     const error = await settle(kv.put('k', 'v', { ...LINEARIZABLE, timeoutMs: 400 }));
     expect(error).toMatchObject({
@@ -330,7 +349,7 @@ describe('the error of an operation', () => {
   test('that an overloaded queue sheds has the outcome unknown only if its caller gave the version', async () => {
     const { trace, ended } = createTracer();
     const slow = Array.from({ length: 30 }, (): Behavior => ({ kind: 'serve', delayMs: 250 }));
-    const { cluster, kv } = await connectRecording(slow, 1, { trace });
+    const { cluster, kv } = await connectRecording(slow, /* nodes */ 1, { trace });
     const errors = new Map<string, KvError>();
     // Writes of different kinds wait for each other.
     const writes: Record<string, (on: Kv<string>) => Promise<unknown>> = {
@@ -346,6 +365,7 @@ describe('the error of an operation', () => {
       new: { code: 'OVERLOADED', outcome: 'none', version: undefined },
       repeated: { code: 'OVERLOADED', outcome: 'unknown', version: OWN_VERSION },
     });
+    // Under overload, a call may wait for a quarter of its timeout, which is 400 ms.
     expect(errors.get('new')?.message).toMatch(/^not sent after a wait of [4-9]\d\d ms/);
     expect(ended).toContain('put OVERLOADED');
   });
@@ -373,6 +393,7 @@ describe('a write that waits 80 ms for a permit of its key', () => {
     const { cluster, kv, versions, settle } = await fillKeyWindow(refuse('FORBIDDEN'));
     const sinceMs = cluster.time.clock.wallMs();
     const error = await settle(kv.cas('k', { ...absent, ...options }, 'v'));
+    // The precision -0.5 allows a difference of about 1.5 ms.
     expect((versions().at(-1) as Version).wallMs - sinceMs).toBeCloseTo(atMs, -0.5);
     expect(error).toMatchObject({ message: 'as told', node: 'n1' });
   });
@@ -401,7 +422,7 @@ test.each<[string, Behavior[], string[]]>([
   ['a hedge that wins', [HANG], ['Put TIMED_OUT', 'Put ok', 'put ok']],
 ])('the trace of %s has a span for each attempt', async (_, script, spans) => {
   const { trace, ended } = createTracer();
-  const { kv, attempts, settle } = await connectRecording(script, 3, { trace });
+  const { kv, attempts, settle } = await connectRecording(script, /* nodes */ 3, { trace });
   await settle(kv.put('k', 'v'));
   expect(ended).toEqual(spans);
   // A trace id of 16 bytes, a span id of 8, and one byte of flags.
@@ -415,9 +436,11 @@ test.each([
   'if the first attempt %s after a hedge, the span of the hedge does not get that result',
   async (_, code, spans) => {
     const { trace, ended } = createTracer();
-    const { cluster, kv, attempts, firstOperation } = await connectRecording([HANG, HANG], 3, {
-      trace,
-    });
+    const { cluster, kv, attempts, firstOperation } = await connectRecording(
+      [HANG, HANG],
+      /* nodes */ 3,
+      { trace },
+    );
     void kv.put('k', 'v');
     await cluster.time.until(() => attempts.length === 2, 1_000);
     firstOperation().onResponse({ ...refusal('OVERLOADED', 'none', ''), code });

@@ -1,6 +1,11 @@
 // Tests that one connection's calls on a key take effect in call order, even if they are not
 // awaited. `cluster.script` makes the earlier calls slow, or fail, so that later calls could
 // overtake them.
+//
+// A fake node otherwise responds after 1 ms of virtual time, and `cluster.sent` lists the calls. A
+// call that hangs gets no response, but takes effect if `stores` is set. The `outcome` of a failure
+// is `none` if the request certainly had no effect, and otherwise `unknown`. `kv.outcome` then
+// tells whether the request was `applied`, or will `never` take effect.
 
 import { describe, expect, test } from 'vitest';
 import { WritePhases } from '../../../cli/gateway/write-phases.js';
@@ -19,7 +24,7 @@ const HANG: Behavior = { kind: 'hang', stores: false };
 const NO_QUORUM: Behavior = { kind: 'refuse', code: 'NO_QUORUM', outcome: 'none' };
 const DRIFT: Behavior = { kind: 'refuse', code: 'CLOCK_DRIFT', outcome: 'none' };
 
-/** The number of keys at which a session starts to evict. */
+/** A session remembers the versions of this many keys. It must evict some to accept another. */
 const SESSION_KEYS = 1_024;
 
 const upTo = (length: number) => Array.from({ length }, (_, n) => n);
@@ -91,6 +96,7 @@ describe('a read', () => {
       expect(await kv.get('k')).toBe('old');
       cluster.script = [SLOW];
       void kv.put('k', 'brief', { ttlMs: 10 });
+      // The value expires after 10 ms, and the put takes 20 ms.
       expect(await kv.get('k')).toBeUndefined();
     }));
 
@@ -112,6 +118,7 @@ describe('a read', () => {
       for (const node of cluster.nodes) node.behavior = HANG;
       void codeOf(kv.put('k', 'after'));
       expect(await reading).toBe('before');
+      // Only as long as the first put has taken.
       expect(cluster.time.clock.monotonicMs() - (cluster.sent[0]?.atMs ?? 0)).toBe(20);
     }));
 
@@ -122,6 +129,7 @@ describe('a read', () => {
       void codeOf(kv.put(one, 'v', LINEARIZABLE));
       expect(await kv.get(other)).toBeUndefined();
       await kv.put(other, 'v');
+      // One round trip each for the get and the put.
       expect(cluster.time.clock.monotonicMs() - (cluster.sent[0]?.atMs ?? 0)).toBe(2);
     }));
 
@@ -152,10 +160,14 @@ describe('a read', () => {
     } as Partial<OrderedWrite> as OrderedWrite;
     order.addWrite(write);
     let notifiedCount = 0;
+    // A hundred reads each join the list behind the write, and then stop waiting for it.
     for (let n = 0; n < 100; n++) {
-      const entry = order.follow(key, 1, { onWritesEnded: () => void notifiedCount++ });
-      entry?.list.skipWritesWaitingForReplicas(entry, false);
+      const entry = order.follow(key, /* keyHash */ 1, {
+        onWritesEnded: () => void notifiedCount++,
+      });
+      entry?.list.skipWritesWaitingForReplicas(entry, /* force */ false);
     }
+    // The entry after the write is that of the last read, so the 99 before it are gone.
     expect([notifiedCount, write.orderEntry?.next?.position]).toEqual([100, 100]);
   });
 
@@ -328,6 +340,7 @@ describe('the items of a large batch', () => {
       expect(await kv.get('k698')).toBe('batch');
       await Promise.all([putting, ...later]);
       expect(await kv.getMany(['k697', 'k699'])).toEqual(['batch!', 'later']);
+      // The 700 items, the later put, and the write of `atomic`.
       expect(cluster.sent.filter(({ kind }) => kind === 'put')).toHaveLength(702);
     }));
 
@@ -364,7 +377,7 @@ describe('with real replicas', () => {
       const { host, zone } = firstReplica(sim, base, 'k');
       const others = upTo(3).filter((one) => one !== host);
       const kv = base.with({ zone: sim.world.shape.members[others[0] ?? 0]?.zone });
-      for (const from of others) sim.world.network.delay(from, host, 15);
+      for (const from of others) sim.world.network.delay(from, host, /* ms */ 15);
       for (const write of LEVELS)
         for (const read of LEVELS)
           for (const isAwaited of [false, true]) {
@@ -384,7 +397,7 @@ describe('with real replicas', () => {
         const { host } = firstReplica(sim, kv, 'k');
         for (const node of sim.world.nodes.filter((_, at) => at !== host))
           if (fault === 'pause') node.pause();
-          else node.crash(false);
+          else node.crash(/* power */ false);
         const writes = [kv.put('k', 'new'), kv.put('k', 'new', LINEARIZABLE)].map(codeOf);
         const startMs = sim.world.kernel.nowMs;
         expect(['old', 'new']).toContain(await kv.get('k', { consistency: 'ONE' }));
@@ -413,6 +426,8 @@ function asGateway(base: Kv<string>) {
   return { kv, connection, writePhases: new WritePhases(connection.timers) };
 }
 
+// `WritePhases` keeps a key's plain and LINEARIZABLE writes from running at the same time. A phase
+// is a group of writes of one kind. The level undefined is the default, QUORUM.
 describe('in a gateway', () => {
   const key = Buffer.from('k');
 
@@ -469,6 +484,7 @@ describe('in a gateway', () => {
         'ONE',
         async () => connection.nowMs() - startMs,
       );
+      // Two slow phases, of LONG_SILENCE_MS (one second) each.
       expect(waitedMs / LONG_SILENCE_MS).toBeCloseTo(2, 1);
     }));
 });

@@ -1,4 +1,8 @@
 // Tests how a connection sheds load when it is given more requests than its fake cluster can serve.
+//
+// The tests run in virtual time. A request's default timeout is 5 s, and a connection notices
+// overload once its queue has grown for a second. The `outcome` of a failure is `none` if the
+// request certainly had no effect, and otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -7,6 +11,7 @@ import { FakeCluster } from './fake-cluster.js';
 import { runUntilResolved } from './run-until.js';
 
 const CAPACITY_PER_SECOND = 1_000;
+/** The interval at which `callAtRate` starts its calls. */
 const STEP_MS = 20;
 
 /**
@@ -75,7 +80,8 @@ async function callDuringOverload(call: (kv: Kv<string>, n: number) => Promise<u
   const cluster = slowCluster();
   const kv = await cluster.connect();
   const ends: Promise<KvError | 'done'>[] = [];
-  await callAtRate(cluster, 3 * CAPACITY_PER_SECOND, 8, (n) => {
+  await callAtRate(cluster, 3 * CAPACITY_PER_SECOND, /* seconds */ 8, (n) => {
+    // The first 6 s have 18 times the capacity in calls.
     if (n > 18 * CAPACITY_PER_SECOND && n % 100 === 0)
       ends.push(
         call(kv, n).then(
@@ -92,7 +98,7 @@ describe('when a connection is given more than the cluster can serve,', () => {
   test.each([1.5, 5])('it keeps 90% of its throughput at %s times the capacity', async (load) => {
     const cluster = slowCluster();
     const kv = await cluster.connect();
-    const result = await callAtRate(cluster, load * CAPACITY_PER_SECOND, 9, (n) =>
+    const result = await callAtRate(cluster, load * CAPACITY_PER_SECOND, /* seconds */ 9, (n) =>
       kv.put(`${n}`, 'v'),
     );
     expect(Math.min(...result.successes.slice(1, 9))).toBeGreaterThan(0.9 * CAPACITY_PER_SECOND);
@@ -113,7 +119,7 @@ describe('when a connection is given more than the cluster can serve,', () => {
       const cluster = slowCluster();
       const kv = await cluster.connect();
       const capacity = CAPACITY_PER_SECOND / requests;
-      const result = await callAtRate(cluster, 4 * capacity, 14, (n) => call(kv, n));
+      const result = await callAtRate(cluster, 4 * capacity, /* seconds */ 14, (n) => call(kv, n));
       // The last three seconds, in each of which three times the capacity is rejected.
       const recent = result.failures.slice(-3 * 3 * capacity);
       expect(recent.filter(({ tookMs }) => tookMs > STEP_MS).length).toBeLessThan(
@@ -122,6 +128,7 @@ describe('when a connection is given more than the cluster can serve,', () => {
       expect(new Set(recent.map(({ error }) => `${error.code} ${error.outcome}`))).toEqual(
         new Set(['OVERLOADED none']),
       );
+      // In the last six seconds, more than five seconds' worth of calls succeed.
       expect(result.successes.slice(8, 14).reduce((a, b) => a + b)).toBeGreaterThan(5 * capacity);
     });
 
@@ -159,9 +166,11 @@ describe('when a connection is given more than the cluster can serve,', () => {
       const importers = Array.from({ length: 2_800 }, async (_, n) => {
         while (!done.signal.aborted) await kv.put(`import/${n}`, 'v', { timeoutMs: 20_000 });
       });
-      await callAtRate(cluster, 3 * CAPACITY_PER_SECOND, 4, (n) => kv.put(`${n}`, 'v'));
-      await callAtRate(cluster, 50, 4, (n) => kv.put(`a${n}`, 'v'));
-      const result = await callAtRate(cluster, 50, 1, (n) => kv.put(`b${n}`, 'v'));
+      await callAtRate(cluster, 3 * CAPACITY_PER_SECOND, /* seconds */ 4, (n) =>
+        kv.put(`${n}`, 'v'),
+      );
+      await callAtRate(cluster, 50, /* seconds */ 4, (n) => kv.put(`a${n}`, 'v'));
+      const result = await callAtRate(cluster, 50, /* seconds */ 1, (n) => kv.put(`b${n}`, 'v'));
       done.abort();
       await runUntilResolved(cluster, Promise.all(importers));
       expect(result.failures).toEqual([]);
@@ -170,8 +179,12 @@ describe('when a connection is given more than the cluster can serve,', () => {
     test('nothing is rejected once the load fits again', async () => {
       const cluster = slowCluster();
       const kv = await cluster.connect();
-      await callAtRate(cluster, 3 * CAPACITY_PER_SECOND, 5, (n) => kv.put(`${n}`, 'v'));
-      await callAtRate(cluster, 0.8 * CAPACITY_PER_SECOND, 2, (n) => kv.put(`a${n}`, 'v'));
+      await callAtRate(cluster, 3 * CAPACITY_PER_SECOND, /* seconds */ 5, (n) =>
+        kv.put(`${n}`, 'v'),
+      );
+      await callAtRate(cluster, 0.8 * CAPACITY_PER_SECOND, /* seconds */ 2, (n) =>
+        kv.put(`a${n}`, 'v'),
+      );
       const burst = Array.from({ length: CAPACITY_PER_SECOND }, (_, n) => kv.put(`b${n}`, 'v'));
       expect(await runUntilResolved(cluster, Promise.all(burst))).toHaveLength(CAPACITY_PER_SECOND);
     });
@@ -193,7 +206,12 @@ describe('when a connection is given more than the cluster can serve,', () => {
     const putUntilSuccess = async (n: number): Promise<void> => {
       while ((await kv.put(`${n}`, 'v').catch(() => undefined)) === undefined);
     };
-    const result = await callAtRate(cluster, 2 * CAPACITY_PER_SECOND, 4, putUntilSuccess);
+    const result = await callAtRate(
+      cluster,
+      2 * CAPACITY_PER_SECOND,
+      /* seconds */ 4,
+      putUntilSuccess,
+    );
     await cluster.time.advance(10_000);
     expect(result.open).toBe(0);
   });
@@ -211,7 +229,7 @@ describe('when a connection is given more than the cluster can serve,', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     for (const node of cluster.nodes) node.setUp(false);
-    const result = await callAtRate(cluster, 1_000, 3, (n) => kv.put(`${n}`, 'v'));
+    const result = await callAtRate(cluster, 1_000, /* seconds */ 3, (n) => kv.put(`${n}`, 'v'));
     for (const node of cluster.nodes) node.setUp(true);
     await cluster.time.advance(2_000);
     expect(result).toMatchObject({ open: 0, failures: [] });
@@ -225,5 +243,6 @@ test('the writes of a hot key do not keep other requests waiting', async () => {
   for (let n = 0; n < 3_000; n++) void kv.put('hot', 'v', { consistency: 'LINEARIZABLE' });
   void kv.put('other', 'v');
   await cluster.time.advance(110);
+  // The other put was sent before any write of the hot key had its response.
   expect(cluster.sent.filter(({ atMs }) => atMs < 100).map(({ key }) => key)).toContain('other');
 });

@@ -1,5 +1,9 @@
 // Tests details of the public API that ordinary applications rely on: values that are changed in
 // place, copied or serialized, values that cannot be decoded, and callbacks that throw.
+//
+// `store` is a real node in this process. `withSimCluster(nodes, ...)` runs simulated nodes in
+// virtual time, where `sim.until` waits for a condition, and returns how many milliseconds that
+// took. `all` collects the items of an iterable.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -35,7 +39,8 @@ describe('atomic', () => {
     );
     expect([changed, await kv.get('a')]).toEqual([true, '{"balance":70}']);
     await kv.withCodec(bytesCodec).atomic('a', (bytes) => bytes?.fill(0x78));
-    expect(await kv.get('a')).toBe('x'.repeat(14));
+    // 0x78 is the letter x.
+    expect(await kv.get('a')).toBe('x'.repeat('{"balance":70}'.length));
   });
 
   test('writes nothing for an equal value, nor for an untouched one that a schema has converted', async () => {
@@ -65,11 +70,13 @@ describe('atomic', () => {
   ])('on %s does not blame other clients for a timeout that had no conflicts', (_name, update) =>
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
+      // The later calls time out while they wait for this one.
       void kv.atomic('k', () => 'ahead');
       await sim.sleep(0.1);
       const calls = Array.from({ length: 40 }, (_, n) => update(kv, `${n}`).catch(String));
       const messages = (await Promise.all(calls)).filter((end) => typeof end === 'string').join();
       expect(messages).toContain("waiting for this connection's other calls");
+      // The message for conflicts would say how many times the call has lost a conflict.
       expect(messages).not.toContain('0 times');
     }),
   );
@@ -159,6 +166,7 @@ describe('a scan', () => {
     await kv.putMany(['a', 'a1', 'b1', 'b2', 'b3', 'c'].map((key) => [key, '']));
     const reused = { ...options };
     const scan = kv.scan(reused);
+    // The scan has copied its options, so this has no effect.
     reused.after = 'changed';
     expect((await all(scan)).map(({ keyText }) => keyText).join(' ')).toBe(keys);
   });
@@ -214,7 +222,7 @@ describe('a cached copy', () => {
       await sim.sleep(3_000);
       await kv.put('a', '1');
       await sim.until(() => copy.has('a'));
-      sim.machine('n1').crash(false);
+      sim.machine('n1').crash(/* power */ false);
       await expect(kv.cached({ timeoutMs: 2_000 })).rejects.toMatchObject({ code: 'TIMED_OUT' });
     }));
 
@@ -253,7 +261,7 @@ describe('a cached copy', () => {
       });
       await kv.put('a', '2');
       await sim.until(() => copy.get('a') === '2');
-      sim.machine('n1').crash(false);
+      sim.machine('n1').crash(/* power */ false);
       sim.machine('n1').start();
       await sim.sleep(3_000);
       await kv.delete('a');
@@ -375,6 +383,7 @@ describe('the methods that can be passed as a listener', () => {
     'include %s, which works when it is detached from its object',
     async (_, start) => {
       const { stop } = start(newNamespace());
+      // The arguments with which a process signal and an abort event call their listeners.
       await expect(Reflect.apply(stop, process, ['SIGTERM', 15])).resolves.toBeUndefined();
       await expect(Reflect.apply(stop, undefined, [new Event('abort')])).resolves.toBeUndefined();
     },

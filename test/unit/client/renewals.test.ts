@@ -1,3 +1,6 @@
+// `Renewals` keeps a lease alive by calling `renew` regularly. The holder may rely on the lease for
+// `validMs` after it was `acquired`. Then `onLost` is called with the reason `expired`.
+
 import { expect, test } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { readSendTime, Renewals } from '../../../src/client/patterns/renewals.js';

@@ -1,8 +1,17 @@
+// Tests a connection whose nodes are replaced by those of another cluster. The fake nodes n1 to n3
+// run in virtual time. The original cluster has the identity `aa`, and the new one `bb`. An empty
+// identity means that a cluster has not agreed on one yet.
+//
+// `cluster.script` says how the next calls are treated. A call that hangs gets no response, but
+// takes effect if `stores` is set. `runUntilResolved` advances the time until a promise resolves,
+// and `runUntilSettled` returns the promise's value or error. The `outcome` of a failure is `none`
+// if the request certainly had no effect, and otherwise `unknown`.
+
 import { afterEach, beforeEach, describe, expect, test, vi, type MockInstance } from 'vitest';
 import { FakeCluster } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
 
-const ALL = 'n1:7101,n2:7101,n3:7101';
+const ALL_ENDPOINTS = 'n1:7101,n2:7101,n3:7101';
 let cluster: FakeCluster;
 let warn: MockInstance;
 
@@ -12,6 +21,7 @@ beforeEach(() => {
 });
 afterEach(() => warn.mockRestore());
 
+/** Stops the nodes. For a node that is already down, its links report another failed dial. */
 function stop(...ids: string[]): void {
   for (const id of ids) cluster.node(id).setUp(false);
 }
@@ -29,7 +39,7 @@ async function replaceAll(identity = 'bb'): Promise<void> {
 }
 
 describe('a new cluster that replaces the old one at the same addresses', () => {
-  test.each([ALL, 'n2:7101', 'alias:1'])(
+  test.each([ALL_ENDPOINTS, 'n2:7101', 'alias:1'])(
     'is used, with one warning, by a connection to %s',
     async (endpoints) => {
       cluster.aliases.set('alias:1', 'n1:7101');
@@ -44,14 +54,15 @@ describe('a new cluster that replaces the old one at the same addresses', () => 
   );
 
   test('is used if it has another name', async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
+    // A fake node with this cluster id reports the name `other`.
     for (const node of cluster.nodes) node.clusterId = 'cluster-2';
     await replaceAll();
     expect(kv.cluster()).toMatchObject({ name: 'other', identity: 'bb' });
   });
 
   test('gets no request before it has an identity, and none that the old one may have applied', async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
     cluster.script = [{ kind: 'hang', stores: true }];
     const sent = kv.put('sent', 'v').catch((error: unknown) => error);
     await replaceAll('');
@@ -75,7 +86,7 @@ describe('a new cluster that replaces the old one at the same addresses', () => 
   });
 
   test('ends locks and leaderships at once, and serves those who wait for one', async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
     const lock = await runUntilResolved(cluster, kv.lock('l'));
     const term = await runUntilResolved(cluster, kv.election('e').campaign('me'));
     cluster.script = [{ kind: 'hang', stores: false }];
@@ -90,7 +101,7 @@ describe('a new cluster that replaces the old one at the same addresses', () => 
   });
 
   test("cancels a write that has a lost lock's signal", async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
     const { signal } = await runUntilResolved(cluster, kv.lock('l'));
     cluster.script = [{ kind: 'hang', stores: true }];
     const sent = kv.put('k', 'v', { signal }).catch((error: unknown) => error);
@@ -103,7 +114,7 @@ describe('a new cluster that replaces the old one at the same addresses', () => 
   });
 
   test('does not continue a scan of the old one', async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
     for (const key of 'abcd') await runUntilResolved(cluster, kv.put(key, 'v'));
     const scanning = async () => {
       for await (const { keyText } of kv.scan({ pageSize: 1 }))
@@ -116,7 +127,7 @@ describe('a new cluster that replaces the old one at the same addresses', () => 
   });
 
   test('is used while one of its members is down, once a new dial of that member has failed', async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
     stop('n1', 'n2', 'n3');
     await start('bb', 'n1', 'n2');
     expect(kv.cluster().identity).toBe('aa');
@@ -136,7 +147,7 @@ describe('nodes of another cluster', () => {
   });
 
   test('are refused while they hold only one address and the original nodes are down, and that address is used again later', async () => {
-    const kv = await cluster.connect({ endpoints: ALL });
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
     stop('n1', 'n2', 'n3');
     await start('bb', 'n3');
     stop('n1', 'n2');

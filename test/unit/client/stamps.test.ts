@@ -6,6 +6,10 @@ import { seededRandom } from '../../support/seeded-random.js';
 
 const MAX_DRIFT_MS = 1_500;
 
+/**
+ * A step sets the wall clock and then stamps a write, reads a version that is `readAheadMs` ahead
+ * of the wall clock, or only stamps a write.
+ */
 type Step =
   { readonly wallMs: number } | { readonly readAheadMs: number } | { readonly stamp: true };
 
@@ -29,7 +33,7 @@ describe('the versions that a connection issues', () => {
           random,
           maxDriftMs: MAX_DRIFT_MS,
         });
-        const given = new Set<string>();
+        const issued = new Set<string>();
         let read: Version[] = [];
         for (const step of taken) {
           if ('readAheadMs' in step) {
@@ -44,12 +48,14 @@ describe('the versions that a connection issues', () => {
           } else {
             if ('wallMs' in step) {
               ({ wallMs } = step);
+              // If its versions are now too far ahead, the issuer starts again from the wall clock,
+              // and need no longer exceed the versions that it has read.
               stamps.resetIfTooFarAhead();
               if (read.some((seen) => seen.wallMs > wallMs + MAX_DRIFT_MS)) read = [];
             }
             const version = stamps.next() as Version;
-            expect(given).not.toContain(formatVersion(version));
-            given.add(formatVersion(version));
+            expect(issued).not.toContain(formatVersion(version));
+            issued.add(formatVersion(version));
             expect(version.wallMs).toBeLessThanOrEqual(wallMs + MAX_DRIFT_MS + 1);
             for (const seen of read) expect(compareVersions(version, seen)).toBeGreaterThan(0);
           }

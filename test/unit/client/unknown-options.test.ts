@@ -1,3 +1,6 @@
+// Tests the SDK's messages for options that it does not know, as callers in plain JavaScript may
+// pass them. A connection with `strict` refuses such a call, and any other connection warns.
+
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';

@@ -1,5 +1,8 @@
 // Tests that the SDK sends the writes of one event loop turn to the same node, where they share a
 // frame, and still balances the load over time. A "turn" below is an event loop turn.
+//
+// `new FakeCluster(nodes, replicationFactor)` runs in virtual time. A frame counts as full at
+// FRAME_CUT_BYTES.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -131,6 +134,7 @@ describe('writes that are made in one event loop turn', () => {
         }
         chosen.set(node, (chosen.get(node) ?? 0) + 1);
       }
+      // Any seven of the nine nodes include one of a key's three replicas.
       expect(used.length).toBeLessThanOrEqual(7);
     }
     // An even share is 400.
@@ -148,15 +152,21 @@ describe('writes that are made in one event loop turn', () => {
       const cluster = new FakeCluster(3, 3);
       const kv = await cluster.connect();
       const size = large.keyLength + large.value.length;
-      const frame = Math.floor(FRAME_CUT_BYTES / size);
-      const few = bytesByNode(await putTogether(cluster, kv, { ...large, count: frame - 1 }));
+      const putsPerFrame = Math.floor(FRAME_CUT_BYTES / size);
+      const few = bytesByNode(
+        await putTogether(cluster, kv, { ...large, count: putsPerFrame - 1 }),
+      );
       expect(few.size).toBe(1);
-      const many = bytesByNode(await putTogether(cluster, kv, { ...large, count: 3 * frame }));
+      const many = bytesByNode(
+        await putTogether(cluster, kv, { ...large, count: 3 * putsPerFrame }),
+      );
       expect(many.size).toBe(3);
       for (const bytes of many.values())
         expect(bytes).toBeLessThanOrEqual(FRAME_CUT_BYTES + 2 * size);
       // Writes that exceed the frames of all nodes are spread by size.
-      const most = bytesByNode(await putTogether(cluster, kv, { ...large, count: 10 * frame }));
+      const most = bytesByNode(
+        await putTogether(cluster, kv, { ...large, count: 10 * putsPerFrame }),
+      );
       const sorted = [...most.values()].sort((a, b) => a - b);
       expect((sorted[2] ?? 0) - (sorted[0] ?? 0)).toBeLessThanOrEqual(2 * FRAME_CUT_BYTES);
     },
@@ -209,6 +219,8 @@ describe('write batching', () => {
       expect(ends).toHaveLength(1);
       ends.pop()?.();
     };
+    // `away` is down for ten turns, in each of which `here` gets half a frame. `prefers(a, b)` says
+    // whether the next write should go to `a` rather than `b`.
     const [away, here] = [new NodeState('away'), new NodeState('here')];
     for (let turn = 0; turn < 10; turn++) {
       for (let i = 0; i < 4; i++) batching.add(here, FRAME_CUT_BYTES / 8);
@@ -216,6 +228,7 @@ describe('write batching', () => {
       endTurn();
       expect(batching.prefers(away, here)).toBe(true);
     }
+    // `away` is back, and is preferred only until it has had one frame.
     batching.add(away, FRAME_CUT_BYTES - 1);
     expect(batching.prefers(away, here)).toBe(true);
     batching.add(away, 2);

@@ -1,3 +1,6 @@
+// The demo of the local cluster compares the keys on each node with the values that it wrote last
+// (`EXPECTED`), and prints the counts.
+
 import { describe, expect, test } from 'vitest';
 import { countKeys, formatKeyCounts } from '../../../cluster/demo/demo-steps.js';
 

@@ -1,3 +1,7 @@
+// Tests the faults that the local cluster script can inject. `computeDropRules` takes the isolated
+// nodes and the others, and returns whose messages each node must drop. Exit code 2 is a usage
+// error.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
@@ -11,7 +15,7 @@ import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 
 describe('a network partition', () => {
   test('in both directions lets neither side send or receive', () => {
-    expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], false))).toEqual({
+    expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], /* oneWay */ false))).toEqual({
       n1: { dropTo: ['n2', 'n3'], dropFrom: ['n2', 'n3'] },
       n2: { dropTo: ['n1'], dropFrom: ['n1'] },
       n3: { dropTo: ['n1'], dropFrom: ['n1'] },
@@ -19,7 +23,7 @@ describe('a network partition', () => {
   });
 
   test('in one direction lets the isolated node send, but not receive', () => {
-    expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], true))).toEqual({
+    expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], /* oneWay */ true))).toEqual({
       n1: { dropTo: [], dropFrom: ['n2', 'n3'] },
       n2: { dropTo: ['n1'], dropFrom: [] },
       n3: { dropTo: ['n1'], dropFrom: [] },
@@ -69,6 +73,7 @@ describe('on the command line,', () => {
     expect(parseSkewMs(text)).toBe(skewMs);
   });
 
+  // A skew needs a unit, and is at most 24 hours.
   test.each(['', '+', '800', '--5ms', '5 parsecs', '25h', '1e3ms'])(
     'a skew of "%s" is a usage error',
     (text) => {
@@ -84,6 +89,7 @@ describe('on the command line,', () => {
     expect(parseDelayMs(text)).toBe(delayMs);
   });
 
+  // A delay needs a unit, and is at most 60 seconds.
   test.each(['', '-50ms', '50', '61s'])('a delay of "%s" is a usage error', (text) => {
     expect(() => parseDelayMs(text)).toThrow(expect.objectContaining({ exitCode: 2 }));
   });

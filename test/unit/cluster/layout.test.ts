@@ -1,3 +1,6 @@
+// Tests how the local cluster script derives each node's id, port, zone and command line from the
+// size of the cluster.
+
 import { describe, expect, test } from 'vitest';
 import {
   listNodeSpecs,
@@ -48,6 +51,8 @@ describe('the layout', () => {
 });
 
 test('each region starts with three nodes, added nodes alternate between regions, and a region name selects its nodes', () => {
+  // n1 to n3 are in the east, and n4 to n6 in the west. `numbers` also has n7 and n8, which were
+  // added later.
   const regional = { nodeCount: 6, regions: 2, basePort: 7101, numbers: [1, 2, 3, 4, 5, 6, 7, 8] };
   const select = (...names: string[]) => selectNodeSpecs(regional, names).map(({ id }) => id);
   expect(select('west', 'n1')).toEqual(['n1', 'n4', 'n5', 'n6', 'n8']);

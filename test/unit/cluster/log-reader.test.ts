@@ -1,3 +1,6 @@
+// Tests how the local cluster script shows the logs of its nodes. Each `read` of a `LogReader`
+// returns the lines that were added since the last.
+
 import { appendFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
@@ -52,11 +55,13 @@ describe('reading a log', () => {
     writeFileSync(file, entry(1, 'before, and long enough'));
     const reader = new LogReader('n1', file);
     reader.read();
+    // The reader recognizes a new log because the file is now shorter than what it has read.
     writeFileSync(file, entry(2, 'after'));
     expect(reader.read().map(({ text }) => text)).toEqual(['00:00:02.000Z n1 info  after']);
   });
 
   test('reads only the end of a long log, from the start of a line', () => {
+    // About 4.6 MB, of which the reader takes only the last 4 MiB.
     writeFileSync(file, entry(1, 'x'.repeat(3_000)).repeat(1_500));
     appendFileSync(file, entry(2, 'last'));
     const lines = new LogReader('n1', file).read();

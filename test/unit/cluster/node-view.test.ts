@@ -1,3 +1,6 @@
+// Tests when the local cluster script considers a node ready. A `NodeView` is what the script knows
+// about a node: the state of its process, its health check, and its status report.
+
 import { describe, expect, test } from 'vitest';
 import { listNodeSpecs } from '../../../cluster/state/layout.js';
 import { notServingReason, unreadyReason, type NodeView } from '../../../cluster/node-view.js';
@@ -50,6 +53,7 @@ function peer(nodeId: string, state: PeerStatusReport['state'], reason = ''): Pe
   return { nodeId, address, state, reason, roundTripMs: 0, offsetMs: 0, quarantined: false };
 }
 
+/** A healthy, running node of a cluster of three, with `changes`. The index 0 is n1. */
 function view(index: number, changes: Partial<NodeView>): NodeView {
   const [spec] = listNodeSpecs({ nodeCount: 3, basePort: 7101 }).slice(index);
   if (spec === undefined) throw new Error('no such place');
@@ -58,6 +62,7 @@ function view(index: number, changes: Partial<NodeView>): NodeView {
 
 describe('a node of the local cluster', () => {
   const others = [view(1, {}), view(2, { process: 'killed', isHealthy: false, report: undefined })];
+  // Returns why n1 is not ready, or undefined if it is. By default, n2 runs and n3 was killed.
   const reasonFor = (
     changes: Partial<NodeView>,
     more: readonly NodeView[] = others,
@@ -86,6 +91,7 @@ describe('a node of the local cluster', () => {
   test('is ready only after its rebuild, if all other nodes are running', () => {
     const rebuilding = { ...report, state: 'refilling' as const };
     expect(reasonFor({ report: rebuilding }, [view(1, {})])).toBe('refilling');
+    // With n3 killed, the script does not wait for the rebuild.
     expect(reasonFor({ report: rebuilding })).toBeUndefined();
   });
 

@@ -1,3 +1,7 @@
+// Process ids are reused, so the local cluster script must not signal a process by its id alone. It
+// also compares the start time, and a random token that it has put into the process's environment.
+// A process that does not match counts as `gone`.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { describe, expect, onTestFinished, test } from 'vitest';
@@ -42,6 +46,7 @@ test('a process name with spaces and brackets does not shift the fields of /proc
   });
 });
 
+// R is running, and Z is a zombie. A zombie's other threads may still be running.
 test.each([
   { state: 'R', threads: 7, expected: false },
   { state: 'Z', threads: 2, expected: false },
@@ -83,6 +88,7 @@ test('a process with another token gets no signal', async () => {
 test.runIf(process.platform === 'linux')(
   'a process stays ours while it executes itself again, as a node does',
   () => {
+    // A shell that replaces itself with the same command, endlessly.
     const script = 'exec sh -c "$0" "$0"';
     const child = spawn('sh', ['-c', script, script], {
       env: { ...process.env, [TOKEN_VARIABLE]: 'ours' },

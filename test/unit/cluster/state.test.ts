@@ -1,3 +1,6 @@
+// Tests the file in which the local cluster script remembers its nodes and their processes. A "run"
+// is one invocation of the script.
+
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';

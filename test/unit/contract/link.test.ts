@@ -1,3 +1,6 @@
+// Runs the same tests on both implementations of a link, so that the simulation behaves as gRPC
+// does.
+
 import { describeLink } from './link-contract.js';
 import { inSimulation } from './sim-fixture.js';
 import { overGrpc } from './grpc-fixture.js';

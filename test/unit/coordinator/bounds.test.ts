@@ -1,6 +1,11 @@
 // The coordinator's limits: invalid requests, admission control, draining, the circuit breaker, and
 // memory. The coordinator is n1. Its three replicas are scripted: each call stays in the replica's
 // `waiting` list until the test answers it.
+//
+// `recordAt(key, value, ms)` and `versionAt(ms)` take a time relative to the start of the test. A
+// request collects the responses to its client in `answers`, and a response without a `code` is a
+// success. The `outcome` of a failure is `none` if the request certainly had no effect, and
+// otherwise `unknown`.
 
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
@@ -116,7 +121,7 @@ test.for<[string, TestOperation, RegExp]>([
     /^addWithTtl: needs a record with an expiry/,
   ],
   [
-    'an addition of both kinds',
+    'an addition with both add and addWithTtl',
     putOf('k', EXPIRING, { level: 'LINEARIZABLE', add: 1, addWithTtl: 1 }),
     /^addWithTtl: .* cannot be combined with add/,
   ],
@@ -213,6 +218,7 @@ test('a peer counts as reachable only while calls can get to it, and never if it
 test('calls that keep failing for over a second open the circuit breaker, and a response closes it', async () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
+  // Four calls of 300 ms each take 1.2 s.
   for (let i = 0; i < 4; i++) {
     expect(fixture.coordinator.isCircuitOpen('n3')).toBe(false);
     fixture.run(put({ deadlineMs: Infinity }));
@@ -239,12 +245,12 @@ test('calls that keep failing for over a second open the circuit breaker, and a 
 
 test('pings that fail for a second open the circuit breaker, and an answered ping closes it', async () => {
   const { coordinator, time } = createFixture();
-  coordinator.recordPing('n2', undefined);
+  coordinator.recordPing('n2', /* roundTripMs */ undefined);
   expect(coordinator.isCircuitOpen('n2')).toBe(false);
   await time.advance(1_000);
   coordinator.recordPing('n2', undefined);
   expect(coordinator.isCircuitOpen('n2')).toBe(true);
-  coordinator.recordPing('n2', 1);
+  coordinator.recordPing('n2', /* roundTripMs */ 1);
   expect(coordinator.isCircuitOpen('n2')).toBe(false);
 });
 
@@ -258,6 +264,7 @@ test('a call that fails at once does not open the circuit breaker, however old i
     n1.answer({ kind: 'absent' });
     await fixture.time.advance(1_000);
     const [first, second] = n2.waiting.length > 0 ? [n2, n3] : [n3, n2];
+    // After a second, the first peer refuses. Only then is the second called, and it fails at once.
     first.answer({ kind: 'refused', code: 'OVERLOADED', message: 'busy' });
     second.answer(TIMED_OUT);
   }
@@ -268,8 +275,8 @@ test('a call that fails at once does not open the circuit breaker, however old i
 test('reads that wait for a silent peer are hedged, and later reads call another peer first', async () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
-  fixture.coordinator.recordPing('n2', 1);
-  fixture.coordinator.recordPing('n3', 2);
+  fixture.coordinator.recordPing('n2', /* roundTripMs */ 1);
+  fixture.coordinator.recordPing('n3', /* roundTripMs */ 2);
   for (let i = 0; i < 30; i++) {
     fixture.run(getOf('k', { deadlineMs: Infinity }));
     n1.answer({ kind: 'absent' });
@@ -299,12 +306,13 @@ test('calls that time out after a later call was answered do not open the circui
     clock,
   };
   const peer = new PeerState({ id: 'n2', zone: 'a', address: 'n2:1' }, options);
-  for (let i = 0; i < 10; i++) peer.recordCallSent(peer.writes, nowMs, 0);
+  for (let i = 0; i < 10; i++) peer.recordCallSent(peer.writes, nowMs, /* bytes */ 0);
   nowMs = 1_000;
-  peer.recordCallSent(peer.writes, nowMs, 0);
-  peer.recordResponse(peer.writes, { kind: 'applied' }, 0, nowMs);
+  peer.recordCallSent(peer.writes, nowMs, /* bytes */ 0);
+  peer.recordResponse(peer.writes, { kind: 'applied' }, /* bytes */ 0, /* sentAtMs */ nowMs);
   nowMs = 2_000;
-  for (let i = 0; i < 10; i++) peer.recordResponse(peer.writes, TIMED_OUT, 0, 0);
+  for (let i = 0; i < 10; i++)
+    peer.recordResponse(peer.writes, TIMED_OUT, /* bytes */ 0, /* sentAtMs */ 0);
   expect(peer.unavailableReason(nowMs)).toBeUndefined();
 });
 
@@ -320,6 +328,7 @@ test('short deadlines of callers do not open the circuit breaker', async () => {
 
 test('the deadline timer runs only while requests are in flight', async () => {
   const fixture = createFixture();
+  // `time.waiting` is the number of timers.
   expect(fixture.time.waiting).toBe(0);
   fixture.run(put());
   expect(fixture.time.waiting).toBe(1);
@@ -333,7 +342,7 @@ test('explain shows what every replica holds, also if some cannot be reached, an
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
   n3.connected = false;
-  const copies = fixture.coordinator.explain(bytes('k'), 100);
+  const copies = fixture.coordinator.explain(bytes('k'), /* deadlineMs */ 100);
   n1.answer({ kind: 'absent' });
   await fixture.time.advance(110);
   expect(await copies).toMatchObject([
@@ -360,6 +369,7 @@ test("the node's clock observes the version that a read returns", () => {
 test('a record that was damaged on the network does not count as an answer', () => {
   const fixture = createFixture();
   const [n1, n2, n3] = fixture.peers;
+  // Without the local replica, the record must come over the network.
   n1.connected = false;
   const record = recordAt('k', 'value', 7);
   const damaged = Uint8Array.from(record);
@@ -439,6 +449,7 @@ test.each([
   const fixture = createFixture({ maxOperations: 100, maxBytes: 250_000 });
   const record = recordAt('k', 'x'.repeat(100_000), -1);
   const [near, ...far] = fixture.peers;
+  // The local replica responds at once with the large record. The others never respond.
   Object.assign(near, {
     read: (call: ReadCall, slot: number) =>
       queueMicrotask(() => call.onRead(slot, { kind: 'found', header: record, record })),
@@ -454,5 +465,6 @@ test.each([
     return codes;
   };
   expect(await codesOf('a', 'b', 'c')).toEqual([undefined, undefined, 'OVERLOADED']);
+  // The canceled requests have released their memory.
   expect(await codesOf('d', 'e')).toEqual([undefined, undefined]);
 });

@@ -1,6 +1,12 @@
 // Recovery from clocks that were ahead. They leave versions in the future, which must neither block
 // nor override later writes. Three nodes have real replicas. Methods take the index of the
 // coordinator, 0 to 2.
+//
+// The nodes 0 to 2 have the ids n1 to n3. `cluster.id()` returns a new version from a correct
+// clock. `cluster.put` and `cluster.get` are LINEARIZABLE, and NO_BYTES means that the put has no
+// condition. `cluster.put` and `cluster.plain` send writes that are not fresh, which a key refuses
+// if it cannot rule out that they are retries. A response has a `code` if it failed, and a
+// `shadowingHeader` if the write was shadowed.
 
 import { describe, expect, test } from 'vitest';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
@@ -41,7 +47,7 @@ function versionAhead(cluster: Cluster): Version {
  * Sends the first attempt of a plain write, which is fresh. `cluster.plain` sends a write that may
  * be a retry.
  */
-function put(cluster: Cluster, node: number, value: string, id = cluster.id()) {
+function putFresh(cluster: Cluster, node: number, value: string, id = cluster.id()) {
   return cluster.run(node, putOf('k', recordFor(value, id), { fresh: true }));
 }
 
@@ -71,7 +77,7 @@ describe('a key that was written while all clocks were ahead', () => {
       for (const [node, value] of ['a', 'b', 'c', 'd'].entries()) {
         const isPlain = node % 2 === 0;
         const answer = isPlain
-          ? await put(cluster, node % 3, value)
+          ? await putFresh(cluster, node % 3, value)
           : await cluster.run(
               node % 3,
               putOf('k', recordFor(value, cluster.id()), { fresh: true, level: 'LINEARIZABLE' }),
@@ -100,9 +106,9 @@ describe('a key that was written while all clocks were ahead', () => {
   test('applies a write once, whichever of its attempts is answered', async () => {
     const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     const id = cluster.id();
-    const first = await put(cluster, 0, 'a', id);
+    const first = await putFresh(cluster, 0, 'a', id);
     expect(versionIn(await cluster.plain(1, 'a', id))).toEqual(versionIn(first));
-    await put(cluster, 2, 'b');
+    await putFresh(cluster, 2, 'b');
     const late = await cluster.plain(1, 'a', id);
     expect(late.shadowingHeader).toBeDefined();
     expect(await cluster.get(0)).toBe('b');
@@ -113,7 +119,7 @@ describe('a key that was written while all clocks were ahead', () => {
     const id = cluster.id();
     expect((await cluster.plain(1, 'a', id)).code).toBe('REFUSED');
     expect(await cluster.get(2)).toBe('wrong');
-    expect(await put(cluster, 0, 'a', id)).toMatchObject({
+    expect(await putFresh(cluster, 0, 'a', id)).toMatchObject({
       code: undefined,
       shadowingHeader: undefined,
     });
@@ -122,23 +128,24 @@ describe('a key that was written while all clocks were ahead', () => {
 
   test('accepts writes at once, also if the clocks were only a little ahead', async () => {
     const cluster = await Cluster.start();
+    // Just beyond the tolerated drift of 500 ms.
     for (const clock of cluster.clocks) clock.skewMs = 900;
     const id = cluster.id();
     await cluster.plain(0, 'wrong', { ...id, wallMs: id.wallMs + 900 });
     for (const clock of cluster.clocks) clock.skewMs = 0;
-    expect((await put(cluster, 1, 'a')).shadowingHeader).toBeUndefined();
+    expect((await putFresh(cluster, 1, 'a')).shadowingHeader).toBeUndefined();
     expect(await cluster.get(2)).toBe('a');
   });
 
   test('never applies a write that was shadowed, even after the deduplication table has evicted it', async () => {
     const cluster = await startAfterSkew((one) => one.plain(0, 'wrong', versionAhead(one)));
     const late = cluster.id();
-    await put(cluster, 0, 'first');
+    await putFresh(cluster, 0, 'first');
     expect((await cluster.plain(1, 'a', late)).shadowingHeader).toBeDefined();
     for (let i = 0; i < 2 * MAX_DEDUP_ENTRIES; i++) {
-      expect((await put(cluster, i % 3, 'later')).shadowingHeader).toBeUndefined();
+      expect((await putFresh(cluster, i % 3, 'later')).shadowingHeader).toBeUndefined();
     }
-    expect((await put(cluster, 0, 'a', late)).shadowingHeader).toBeDefined();
+    expect((await putFresh(cluster, 0, 'a', late)).shadowingHeader).toBeDefined();
     expect(await cluster.get(2)).toBe('later');
   });
 
@@ -179,7 +186,7 @@ describe('a key that was written while all clocks were ahead', () => {
     await cluster.plain(0, 'wrong', versionAhead(cluster));
     for (const clock of cluster.clocks) clock.skewMs = 0;
     cluster.cut.clear();
-    expect((await put(cluster, 2, 'a')).shadowingHeader).toBeUndefined();
+    expect((await putFresh(cluster, 2, 'a')).shadowingHeader).toBeUndefined();
     expect(await cluster.get(1)).toBe('a');
     expect((await cluster.put(1, 'b')).code).toBe('REFUSED');
     const fresh = { fresh: true, level: 'LINEARIZABLE' } as const;
@@ -195,7 +202,7 @@ describe('a key that was written while all clocks were ahead', () => {
     for (const clock of cluster.clocks) clock.skewMs = 0;
     cluster.cut.clear();
     for (const node of [0, 1, 2]) {
-      expect(await put(cluster, node, `${node}`)).toMatchObject({ code: undefined });
+      expect(await putFresh(cluster, node, `${node}`)).toMatchObject({ code: undefined });
       expect(valueOf((await cluster.run(0, getOf('k', {}))).record)).toBe(`${node}`);
     }
   });
@@ -203,6 +210,7 @@ describe('a key that was written while all clocks were ahead', () => {
   test('accepts fresh writes if its horizon is in the future, even if it has no record', async () => {
     const cluster = await Cluster.start();
     const horizon = encodeVersion(versionAhead(cluster));
+    // Agreeing on a horizon takes three steps, and each replica has reached a different one.
     const states = [
       { promised: horizon, sealed: horizon, committed: horizon },
       { promised: horizon, sealed: horizon, committed: NO_HORIZON },
@@ -217,7 +225,7 @@ describe('a key that was written while all clocks were ahead', () => {
       await adopted;
     }
     for (const [node, value] of ['a', 'b', 'c'].entries()) {
-      expect(await put(cluster, node, value)).toMatchObject({
+      expect(await putFresh(cluster, node, value)).toMatchObject({
         code: undefined,
         shadowingHeader: undefined,
       });

@@ -71,6 +71,7 @@ function roundTripsFrom(far: readonly number[]): Promise<number[]> {
     for (const [name, operation] of Object.entries(OPERATIONS)) {
       const kv = connected.namespace(name);
       await kv.putMany(['a', 'b'].map((key) => [key, 'old'] as const));
+      // Let the writes above finish on all replicas, so that they do not affect the measurement.
       await sim.sleep(2_000);
       const { wallMs } = sim;
       await operation(kv);
@@ -96,12 +97,14 @@ test('a scan of a distant cluster takes larger pages', () =>
     const { wallMs } = sim;
     let keys = 0;
     for await (const _ of far.scan()) keys++;
+    // With the default of 1,000 keys per page, this would take eight round trips. Pages grow to
+    // 4,000.
     expect([keys, Math.round((sim.wallMs - wallMs) / ROUND_TRIP_MS)]).toEqual([8_000, 2]);
   }));
 
 test('a write does not abort a transaction that only waits for distant nodes', () =>
   withSimCluster(3, {}, async (sim) => {
-    setDistance(sim, NODES, NODES, 400);
+    setDistance(sim, NODES, NODES, /* roundTripMs */ 400);
     const [one, other] = [await sim.connect(), await sim.connect()];
     // Let the nodes measure each other's response times.
     for (let i = 0; i < 60; i++) await other.put(`warm ${i}`, '', LINEARIZABLE);
@@ -131,11 +134,13 @@ test('a lock fails after waitMs if a round trip takes most of its time to live',
 
 test('each time that a distant waiter misses its turn for a lock and returns, turns last twice as long', async () => {
   const time = createVirtualTime(0);
-  const queues = new LockQueues(time, { listeners: new Set() }, false);
-  const [key, far] = [Buffer.from('lock'), Uint8Array.of(1)];
+  // A node gives the waiters for a lock turns to take it, at first of 100 ms.
+  // `wait(key, ticket, waitMs)` resolves when the waiter with that ticket gets its turn.
+  const queues = new LockQueues(time, { listeners: new Set() }, /* keyGroups */ false);
+  const [key, distantTicket] = [Buffer.from('lock'), Uint8Array.of(1)];
   const turnsMs: number[] = [];
   for (let round = 0; round < 3; round++) {
-    await queues.wait(key, far, 5_000);
+    await queues.wait(key, distantTicket, 5_000);
     const sinceMs = time.clock.monotonicMs();
     // The distant waiter has its turn, and never uses it. Measure how long the next waiter waits.
     void queues

@@ -1,5 +1,8 @@
 // What scans and snapshot pages return and cost in clusters with key groups and cells. The replicas
 // are in memory, and count their calls and the keys that they read.
+//
+// A call to a replica can return a page of records, or only a digest of that page. At QUORUM, each
+// part of a page is read from two replicas. `peer.hold` stores a record on one replica.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -43,7 +46,7 @@ function createFilledCluster(
   keys: string[],
   value = 'v',
 ): Cluster {
-  const cluster = createCluster(nodes, 3, settings);
+  const cluster = createCluster(nodes, /* replicas */ 3, settings);
   for (const key of keys) {
     const record = recordAt(key, value, 1);
     for (const peer of replicasOf(cluster, key, settings.keyGroups)) peer.hold(record, key);
@@ -66,6 +69,7 @@ async function measure(cluster: Cluster, input: ScanInput) {
   return { pages, calls, examined: cluster.peers.reduce((sum, peer) => sum + peer.examined, 0) };
 }
 
+/** The range of a group's keys. `0` is the character after `/`. */
 function rangeOf(group: number) {
   return { gte: bytes(`{${group}}/`), lt: bytes(`{${group}}0`) };
 }
@@ -80,8 +84,10 @@ describe.each(KINDS)('a %s', (_, kind) => {
       );
       const replicas = replicasOf(cluster, `{${group}}`);
       for (const peer of cluster.peers) peer.connected = replicas.includes(peer);
+      // The group's 100 keys make three pages, and two replicas read each page.
       const cost = await measure(cluster, { ...kind, ...rangeOf(group), limit: 40 });
       expect(cost).toEqual({ pages: [40, 40, 20], calls: 6, examined: 200 });
+      // The scan does need a majority of the group's own replicas.
       for (const peer of replicas.slice(1)) peer.connected = false;
       expect(await cluster.scan({ ...kind, ...rangeOf(group) })).toMatchObject({
         code: 'NO_QUORUM',
@@ -122,6 +128,7 @@ describe.each(KINDS)('a %s', (_, kind) => {
   test('continues without a node that fails when it is asked for the rest of a page', async () => {
     const cluster = createFilledCluster(9, CELLS_AND_GROUPS, keysOf(200, 200));
     const [failing] = replicasOf(cluster, '{0}') as [MemoryPeer];
+    // Its first call works, and later ones are lost before it executes them.
     failing.fate = () => (failing.scans.length > 1 ? 'is lost before' : 'works');
     const page = (await cluster.scan({ ...kind, limit: 100 })) as NodePage;
     expect([page.entries.length, failing.scans.length]).toEqual([100, 2]);
@@ -145,18 +152,22 @@ describe.each(KINDS)('a %s', (_, kind) => {
         fc.oneof(fc.constantFrom('', '\0', '{5}'), fc.nat(99), fc.nat(99)),
       )
       .map((parts) => parts.join(''));
+    // `missedBy` is the index of the replica that misses the write. From 3 on, none misses it.
     const write = fc.record({ key: name, tombstone: fc.boolean(), missedBy: fc.nat(5) });
     const scene = fc.record({
       writes: fc.uniqueArray(write, { selector: ({ key }) => key, minLength: 150 }),
       gte: fc.oneof(fc.constant(''), name),
       lt: fc.oneof(fc.constant(''), name),
       limit: fc.oneof(fc.integer({ min: 1, max: 5 }), fc.integer({ min: 20, max: 60 })),
+      // The most entries that a replica reads in one call.
       scanWork: fc.constantFrom(3, Infinity),
       cells: fc.boolean(),
     });
     await fc.assert(
       fc.asyncProperty(scene, async ({ writes, gte, lt, limit, scanWork, cells }) => {
         const deleted = writes.filter(({ tombstone }) => tombstone).map(({ key }) => key);
+        // The deleted keys first have a value everywhere, which stays on a replica that misses the
+        // delete.
         const cluster = createFilledCluster(9, { ...CELLS_AND_GROUPS, cells }, deleted);
         for (const peer of cluster.peers) peer.scanWork = scanWork;
         for (const { key, tombstone, missedBy } of writes) {
@@ -199,7 +210,7 @@ test('a scan asks the members of each cell that respond fastest', async () => {
   const cluster = createFilledCluster(6, CELLS_AND_GROUPS, keysOf(100, 1));
   // The cells are n1 to n3, and n4 to n6. The pings make n2 and n4 slower than the unmeasured
   // nodes.
-  for (const nodeId of ['n2', 'n4']) cluster.coordinator.recordPing(nodeId, 1);
+  for (const nodeId of ['n2', 'n4']) cluster.coordinator.recordPing(nodeId, /* roundTripMs */ 1);
   await cluster.scan();
   expect(cluster.peers.map(({ scans }) => scans.length)).toEqual([1, 0, 1, 0, 1, 1]);
 });

@@ -1,4 +1,7 @@
 // Checks the consistency guarantees of plain requests on random histories with faulty replicas.
+//
+// A request collects the responses to its client in `answers`, and a response without a `code` is a
+// success. The outcome `none` promises that a failed write had no effect.
 
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
@@ -26,7 +29,7 @@ interface Done {
   readonly answeredMs: number;
 }
 
-/** The value that was written or read. */
+/** The record that was written or read. */
 function recordOf({ operation }: Done): Uint8Array | undefined {
   return operation.kind === 'put' ? operation.record : operation.answers[0]?.record;
 }
@@ -40,6 +43,7 @@ async function history(seed: number, faultShare: number, levels: readonly Consis
   const time = createVirtualTime(START_MS);
   const nodes = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));
   const peers = new Map(nodes.map(({ id }) => [id, new MemoryPeer(id, time)]));
+  // A call is lost either before or after the replica has executed it.
   const fates: readonly Fate[] = ['refuses', 'is lost before', 'is lost after'];
   for (const peer of peers.values()) {
     peer.delayMs = () => random.fraction() * 12;
@@ -64,6 +68,7 @@ async function history(seed: number, faultShare: number, levels: readonly Consis
     const level = levels[Math.floor(random.fraction() * levels.length)] as Consistency;
     const startedMs = time.clock.monotonicMs();
     const input = { level, deadlineMs: startedMs + 60, receipt: true };
+    // Each write has a higher version than the last, and some are deletes.
     const operation =
       random.fraction() < 0.5
         ? getOf('k', input)
@@ -85,7 +90,7 @@ const seeds = fc.integer({ min: 0, max: 2 ** 31 });
 test('every request is answered exactly once, and leaves no request or timer behind', async () => {
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
-      const { begun, worlds, time } = await history(seed, 0.2, LEVELS);
+      const { begun, worlds, time } = await history(seed, /* faultShare */ 0.2, LEVELS);
       for (const { answers } of begun) expect(answers).toHaveLength(1);
       for (const { coordinator } of worlds) expect(coordinator.counters.inFlight).toBe(0);
       expect(time.waiting, 'no timer runs while nothing is under way').toBe(0);
@@ -97,7 +102,7 @@ test('every request is answered exactly once, and leaves no request or timer beh
 test('a write is on as many disks as its level needs, and on none if its outcome is `none`', async () => {
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
-      const { done, peers } = await history(seed, 0.3, LEVELS);
+      const { done, peers } = await history(seed, /* faultShare */ 0.3, LEVELS);
       for (const { operation } of done) {
         if (operation.kind !== 'put') continue;
         const answer = operation.answers[0];
@@ -121,7 +126,7 @@ test('QUORUM reads return every write that was acknowledged earlier, and never g
   let answeredReads = 0;
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
-      const { done } = await history(seed, 0.15, ['QUORUM']);
+      const { done } = await history(seed, /* faultShare */ 0.15, ['QUORUM']);
       const good = done.filter(({ operation }) => operation.answers[0]?.code === undefined);
       for (const read of good) {
         if (read.operation.kind !== 'get') continue;
@@ -145,7 +150,7 @@ test('QUORUM reads return every write that was acknowledged earlier, and never g
 test('a read at ONE returns every write that was acknowledged earlier at ALL', async () => {
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
-      const { done } = await history(seed, 0.05, ['ONE', 'ALL']);
+      const { done } = await history(seed, /* faultShare */ 0.05, ['ONE', 'ALL']);
       const all = done.filter(
         ({ operation }) =>
           operation.kind === 'put' &&
@@ -170,7 +175,7 @@ test('a read at ONE returns every write that was acknowledged earlier at ALL', a
 test('a replica that may lack a write gets a hint, if another one may have the write', async () => {
   await fc.assert(
     fc.asyncProperty(seeds, async (seed) => {
-      const { begun, peers, worlds } = await history(seed, 0.2, ['ALL']);
+      const { begun, peers, worlds } = await history(seed, /* faultShare */ 0.2, ['ALL']);
       const written = begun.filter(({ kind }) => kind === 'put');
       const newest = written
         .map(({ record }) => record)
@@ -181,6 +186,7 @@ test('a replica that may lack a write gets a hint, if another one may have the w
       if (newest === undefined || !peers.some(holds)) return;
       for (const peer of peers) {
         if (holds(peer)) continue;
+        // A hint is listed as the node that missed the write, and the key.
         expect(hinted.has(`${peer.nodeId} k`)).toBe(true);
       }
     }),

@@ -1,3 +1,5 @@
+// `InFlight` tracks a coordinator's requests, and calls their `expire` at their deadline.
+
 import { expect, test } from 'vitest';
 import {
   DEFAULT_IN_FLIGHT,
@@ -18,7 +20,9 @@ test('one timer serves all requests, including those that start while it expires
     }
     cancel(): void {}
   }
+  // Each request starts another when it expires, so the wait below spans about ten requests.
   inFlight.add(new Request());
   await time.advance(100);
+  // The number of timers.
   expect(time.waiting).toBe(1);
 });

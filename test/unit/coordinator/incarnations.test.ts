@@ -1,3 +1,10 @@
+// A replica that loses its data gets a new incarnation, and the coordinator must no longer count
+// its earlier answers. The coordinator is n1, and requests are at QUORUM.
+//
+// `peer(id).answer` responds to the oldest call of a replica: `applied` if it stored the record, or
+// `kept` if it already had it. A request collects the responses to its client in `answers`, and a
+// response without a `code` is a success.
+
 import { describe, expect, test } from 'vitest';
 import type { IncarnationChanges } from '../../../src/coordinator/peers/incarnations.js';
 import { headerOf } from '../../../src/core/records/record.js';
@@ -9,6 +16,7 @@ const NODES = ['n1', 'n2', 'n3'].map((id) => ({ id, zone: 'a' }));
 /** Three scripted replicas. The test decides when one loses its data. */
 function setUp() {
   const peers = new Map(NODES.map(({ id }) => [id, new ScriptedPeer(id)]));
+  // `version` counts all data losses, and `changed` has that count as of each node's last loss.
   const changed = new Map<string, number>();
   const incarnations: IncarnationChanges & { version: number } = {
     version: 0,
@@ -39,6 +47,7 @@ describe('an answer from before a data loss', () => {
     expect(put.answers).toEqual([]);
     peer('n2').answer({ kind: 'applied' });
     expect(put.answers).toMatchObject([{ code: undefined, receipt: { needed: 2, answered: 2 } }]);
+    // n3 gets a hint for the key k.
     expect(hinted).toEqual(['n3 k']);
   });
 

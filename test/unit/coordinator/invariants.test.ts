@@ -1,6 +1,11 @@
 // The coordinator's assertions. Most tests plant a defect, with a mock or with impossible input,
 // and check that an assertion stops it. The others check that valid but unusual input fails no
 // assertion.
+//
+// `expectFailedAssertion` takes an action and a part of the expected message.
+// `takeFailedAssertions` returns the messages of the assertions that have failed so far. `Cluster`
+// has three real replicas of one key, and its methods take the index of the coordinator. Its `put`
+// and `get` are LINEARIZABLE, and `plain` writes at QUORUM.
 
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import type { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
@@ -41,7 +46,7 @@ afterEach(() => {
 const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 const peerOf = (nodeId: string): ScriptedPeer => new ScriptedPeer(nodeId, () => {});
 
-/** A coordinator for keys that all have these replicas. */
+/** A coordinator for keys that all have these replicas, given as indexes of the three nodes. */
 function coordinatorOf(replicas: readonly number[]): NodeCoordinator {
   const placement = placementOf(NODES, () => replicas);
   return createWorld({ placement, peerOf }).coordinator;
@@ -77,7 +82,10 @@ test('with a planted defect that proposes a record without the ballot as its ver
 
 test('a quorum that is less than a majority fails an assertion', () => {
   const peers = [{}, {}] as PeerState[];
-  expectFailedAssertion(() => new Route(peers, 1, 1), 'would not overlap');
+  expectFailedAssertion(
+    () => new Route(peers, /* placementVersion */ 1, /* quorum */ 1),
+    'would not overlap',
+  );
 });
 
 test('a query for the outcome of the highest request id fails no assertion', async () => {
@@ -90,6 +98,7 @@ test('a query for the outcome of the highest request id fails no assertion', asy
 
 test('writes that share a round get versions above a change that another node made between their stamps', async () => {
   const cluster = await Cluster.start();
+  // LINEARIZABLE puts without a condition.
   const puts = ['a', 'b', 'c', 'd'].map((value) => linear(value, NO_BYTES, cluster.id()));
   const wallMs = cluster.time.clock.wallMs() + 200;
   const between = { ...at(wallMs), logical: 2, writerLo: 2 };
@@ -118,8 +127,11 @@ test('writes that share a round get versions above a change that another node ma
   ]);
 });
 
+// The arguments of `assertMayPropose` are the key, the record that the round found, the record that
+// it proposes, its transaction step, and the known outcomes of transaction attempts. The mode
+// `production` leaves out the assertions that run only in tests.
 describe('a proposal', () => {
-  const key = decisionKey(KEY, at(1), false);
+  const key = decisionKey(KEY, at(1), /* keyGroups */ false);
   const prepared = {
     record: undefined,
     horizon: ZERO_VERSION,
@@ -171,6 +183,7 @@ describe('a proposal', () => {
     const resolving = (attempt: string) => () =>
       assertMayPropose(KEY, record, record, { kind: 'resolve' }, new Map([[attempt, outcome]]));
     expectFailedAssertion(resolving('01'), 'would count as resolved');
+    // The intent belongs to attempt 01, so it may stay while another attempt is resolved.
     expect(resolving('02')).not.toThrow();
   });
 

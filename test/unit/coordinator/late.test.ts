@@ -1,3 +1,10 @@
+// The coordinator checks deadlines with a timer, so a replica's answer can arrive after the
+// deadline but before the timeout has been reported.
+//
+// A request collects the responses to its client in `answers`, and a response without a `code` is a
+// success. The `outcome` of a failure is `none` if the request certainly had no effect, and
+// otherwise `unknown`.
+
 import { expect, test } from 'vitest';
 import { headerOf } from '../../../src/core/records/record.js';
 import type { ApplyResponse, ReadResponse } from '../../../src/io/messages/peer.js';

@@ -2,6 +2,17 @@
 // calls that were sent: `record` and `header` are reads, and `copy` is a repair. A call is overdue
 // after 20 ms if its replica is silent, after 100 ms otherwise, and never before four times the
 // replica's typical response time.
+//
+// By default, the replicas are n1 to n3, and n1 is the coordinator. `recordAt(key, value, ms)` and
+// `versionAt(ms)` take a time relative to the start of the test. A replica answers a read with
+// `found(record)` or ABSENT. A replica may answer APPLIED (stored), BUSY (refused as overloaded),
+// LOST (the call broke, and may have been executed), `kept(record)` (it keeps that record instead),
+// or `preempted(ms)` (refused, because it has promised another coordinator a ballot of that time).
+// `cluster.nextCalls()` waits for the next calls, and tells how long that took.
+//
+// A request collects the responses to its client in `answers`, and a response without a `code` is a
+// success. The `outcome` of a failure is `none` if the request certainly had no effect, and
+// otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
@@ -35,6 +46,7 @@ describe('a read', () => {
     const get = cluster.get({ receipt: true });
     await cluster.answer(found(RECORD), 'n1');
     await cluster.answer(ABSENT, 'n2');
+    // n2 refuses the repair, so n3 is repaired instead.
     await cluster.answer(BUSY, 'n2');
     await cluster.answer(APPLIED, 'n3');
     expect(await cluster.calls()).toBe('record n1, header n2, copy n2 n3');
@@ -54,6 +66,7 @@ describe('a read', () => {
   test('measures the response time of each call from when that call was sent', async () => {
     const cluster = await ScriptedCluster.start();
     cluster.get();
+    // n1 and n2 are called at 0 ms, and n3 at 6 ms. The repair of n3 runs from 9 to 11 ms.
     await cluster.time.advance(6);
     await cluster.answer(LOST, 'n2');
     await cluster.time.advance(3);
@@ -66,6 +79,7 @@ describe('a read', () => {
   });
 
   test('treats a damaged record as a refusal', async () => {
+    // The coordinator is not a replica, so the record crosses the network and is checked.
     const cluster = await ScriptedCluster.start({ replicas: 1, self: 'n9' });
     const get = cluster.get();
     await cluster.answer(found(damaged(RECORD)), 'n1');
@@ -185,13 +199,17 @@ describe('a read asks another replica', () => {
     const cluster = await ScriptedCluster.start();
     cluster.get();
     await cluster.answer(found(RECORD), 'n1');
+    // The repair is sent 15 ms after the read began.
     await cluster.time.advance(15);
     await cluster.answer(ABSENT, 'n2');
+    // n2 answers another call, so it is not silent.
     cluster.write(RECORD);
     cluster.answerNewest(APPLIED, 'n2');
     expect(await cluster.nextCalls()).toBe('100 ms: copy n3');
   });
 
+  // The repair goes to n2, whose writes take 200 ms, and whose reads take `readMs`. Writes on the
+  // next replica, n3, take `nextWriteMs` (0 if unknown). The repair is hedged after `hedgeMs`.
   test.each([
     ['as early as for a read', { readMs: 1, nextWriteMs: 1, hedgeMs: 100 }],
     ['later if that replica also reads slowly', { readMs: 100, nextWriteMs: 0, hedgeMs: 400 }],
@@ -228,6 +246,8 @@ describe('a read continues as a round', () => {
   const deleted = recordAt('k', '', -100, { tombstone: true });
   const withIntent = recordAt('k', 'v', -100, { intent: bytes('any') });
 
+  // `lockAge` asks how long ago a lock was last changed. Without a round, the read is answered at
+  // once.
   test.each([
     [
       'a LINEARIZABLE read of an expired value does',
@@ -291,6 +311,7 @@ describe('a read continues as a round', () => {
 
   test('if rounds keep replacing the record that it repairs', async () => {
     const cluster = await ScriptedCluster.start();
+    // Its deduplication table marks this as a record that a round has written.
     const proposal = recordAt('k', 'v', -50, { dedupTable: encodeDedupTable(ZERO_VERSION) });
     cluster.get();
     for (let reads = 0; reads <= MAX_REREADS; reads++) {
@@ -314,6 +335,7 @@ describe('a read below its minVersion, with one silent replica,', () => {
     expect(get.answers).toEqual([]);
   });
 
+  // `readKey` is an internal read: one that the node makes for its own purposes.
   test.each([
     ['fails with STALE if the read is internal', { answering: ['n1', 'n2'], codes: ['STALE'] }],
     [
@@ -331,6 +353,7 @@ describe('a read below its minVersion, with one silent replica,', () => {
     void read.then((answer) => answers.push(answer));
     for (const node of answering) {
       await cluster.answer(found(RECORD), node);
+      // Long enough for the replicas that have not answered to count as silent.
       await cluster.time.advance(25);
     }
     await cluster.time.advance(50);
@@ -362,6 +385,7 @@ test.each<[string, (cluster: ScriptedCluster) => Promise<unknown>]>([
     },
   ],
 ])('a %s counts toward the backlog of a replica until it is answered', async (_, send) => {
+  // One call fills a replica's backlog. The replica then counts as overloaded.
   const cluster = await ScriptedCluster.start({ backlogBytes: 'k'.length + RECORD.length });
   for (let times = 0; times < 2; times++) {
     await send(cluster);

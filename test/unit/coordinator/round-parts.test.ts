@@ -1,5 +1,8 @@
 // The small parts of a Paxos round, each tested alone: choosing ballots and backoffs, skipping the
 // prepare, versions within a batch, key latches, and building responses.
+//
+// `recordAt(key, value, ms)` and `versionAt(ms)` take a time relative to the start of the test. The
+// optional second argument of `versionAt` is the writer id, by default 1.
 
 import { describe, expect, test } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
@@ -38,23 +41,23 @@ describe('a ballot', () => {
     maxDriftMs: 500,
     random: { bytes: () => Uint8Array.of(0, 0, 0, 3, 0, 0, 0, 4) },
   } as unknown as CoordinatorContext;
-  const random = { writerHi: 3, writerLo: 4 };
+  const randomWriter = { writerHi: 3, writerLo: 4 };
 
   test.each([
     [
       'the stamp, if that is at most maxDriftMs ahead',
-      { stampMs: 500, aboveMs: -1, ballot: versionAt(500) },
+      { stampMs: 500, lowerBoundMs: -1, ballot: versionAt(500) },
     ],
     [
       'the current time, if the stamp is too far ahead',
-      { stampMs: 501, aboveMs: -1, ballot: { ...versionAt(0), ...random } },
+      { stampMs: 501, lowerBoundMs: -1, ballot: { ...versionAt(0), ...randomWriter } },
     ],
     [
       'just above its lower bound, if the stamp does not exceed that bound',
-      { stampMs: 9, aboveMs: 9, ballot: { ...versionAt(9), logical: 1, ...random } },
+      { stampMs: 9, lowerBoundMs: 9, ballot: { ...versionAt(9), logical: 1, ...randomWriter } },
     ],
-  ])('is %s', (_, { stampMs, aboveMs, ballot }) => {
-    expect(chooseBallot(versionAt(stampMs), versionAt(aboveMs), context)).toEqual(ballot);
+  ])('is %s', (_, { stampMs, lowerBoundMs, ballot }) => {
+    expect(chooseBallot(versionAt(stampMs), versionAt(lowerBoundMs), context)).toEqual(ballot);
   });
 
   test.each([
@@ -72,6 +75,9 @@ describe('a ballot', () => {
 });
 
 describe('the prepare', () => {
+  // The coordinator's cached record, with a ballot lease. `incarnationsVersion` counts the data
+  // losses of replicas, and `placementVersion` the membership changes. Each case applies `change`
+  // to it.
   const leased = recordAt('k', 'v', 1, { leased: true });
   const chosen = { record: leased, incarnationsVersion: 2, placementVersion: 3 };
 
@@ -104,13 +110,15 @@ describe('the prepare', () => {
     ],
   ])('%s', (_, { change, ballot, isSkipped }) => {
     const route = { placementVersion: 3 };
-    expect(canSkipPrepare({ ...chosen, ...change }, ballot, 2, route)).toBe(isSkipped);
+    expect(
+      canSkipPrepare({ ...chosen, ...change }, ballot, /* currentIncarnationsVersion */ 2, route),
+    ).toBe(isSkipped);
   });
 });
 
 test('the cache of chosen records hands out a record once, and frees the memory of a replaced record', () => {
   const chosen = new ChosenRecords(SMALL_MEMORY.chosenBytes);
-  chosen.put('first', RECORD, 2, 3);
+  chosen.put('first', RECORD, /* incarnationsVersion */ 2, /* placementVersion */ 3);
   // Seventeen different records of this size would exceed the cache's 16 MiB.
   const large = new Uint8Array(1024 * 1024);
   for (let i = 0; i < 17; i++) chosen.put('large', large, 1, 1);
@@ -121,6 +129,8 @@ test('the cache of chosen records hands out a record once, and frees the memory 
 
 const stampAt = (logical: number) => ({ ...versionAt(0), logical });
 
+// `BatchVersions` takes the available stamps and the ballot. `peekNext(lowerBound)` returns the
+// stamp for the next write. There and in `markUsed`, undefined stands for the ballot itself.
 describe('the writes of one round', () => {
   test("get the stamps of the ballot's millisecond that are below it, in order", () => {
     const versions = new BatchVersions(
@@ -178,7 +188,8 @@ function latchesFor(...names: string[]) {
 describe('the latch of a key', () => {
   test('passes to its waiters in order, and skips a waiter that has left', () => {
     const { latches, acquired, waiters } = latchesFor('a1', 'b1', 'a2', 'a3', 'a4');
-    expect(latches.listWaiters(waiters[0], 2)).toEqual(waiters.slice(2, 4));
+    expect(latches.listWaiters(waiters[0], /* maxCount */ 2)).toEqual(waiters.slice(2, 4));
+    // a2 leaves the queue, twice, which is harmless. Then the holder, a1, releases the latch.
     for (const index of [2, 2, 0]) latches.release(waiters[index]!);
     expect(acquired).toEqual(['a1', 'b1', 'a3']);
     expect(waiters.map((one) => latches.isHeldBy(one))).toEqual([false, true, false, true, false]);
@@ -188,14 +199,20 @@ describe('the latch of a key', () => {
     const { latches, acquired, waiters } = latchesFor('a1');
     latches.release(waiters[0]);
     latches.release(waiters[0]);
-    expect([latches.isHeldBy(waiters[0]), latches.listWaiters(waiters[0], 9)]).toEqual([false, []]);
+    expect([
+      latches.isHeldBy(waiters[0]),
+      latches.listWaiters(waiters[0], /* maxCount */ 9),
+    ]).toEqual([false, []]);
     latches.acquire(waiters[0]);
     expect(acquired).toEqual(['a1', 'a1']);
   });
 });
 
 describe('the answer of a round', () => {
+  // A request was `applied`, has `lost` to a failed condition or a newer change, or will `never`
+  // apply because its outcome was asked for first. The code 0 means that there is no result.
   const { applied, lost, never } = RESULT_CODES;
+  // `id` is the request's id. `changedAt` below is the version of the change that it made or found.
   const [id, other] = [versionAt(-2), versionAt(-1)];
   const version = encodeVersion(other);
   const deleted = recordAt('k', '', 0, { tombstone: true });
@@ -293,10 +310,10 @@ describe('the answer of a round', () => {
 
 describe('the answers of replicas', () => {
   test('allow that a write is stored only if its call is pending, was applied or has failed', () => {
-    const open: SlotResponse[] = ['pending', { kind: 'applied' }, LOST];
+    const maybeStored: SlotResponse[] = ['pending', { kind: 'applied' }, LOST];
     const keeps = { kind: 'kept', header: headerOf(RECORD) } as const;
-    const closed: SlotResponse[] = ['not-asked', keeps, BUSY, UNSENT, EARLIER_INCARNATION];
-    expect([...open, ...closed].filter(mayHaveStored)).toEqual(open);
+    const notStored: SlotResponse[] = ['not-asked', keeps, BUSY, UNSENT, EARLIER_INCARNATION];
+    expect([...maybeStored, ...notStored].filter(mayHaveStored)).toEqual(maybeStored);
   });
 
   test.each<[string, { answers: SlotResponse[]; code: string }]>([
@@ -318,6 +335,7 @@ describe('the answers of replicas', () => {
   test('appear in an error message only if they count toward the level', () => {
     const replicas = ['n1', 'n2'].map((node) => ({ node, result: 'pending' as const }));
     const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas };
+    // The last argument has a bit for each replica that counts: here only the second, n2.
     expect(describeUnmetLevel({ level: 'LOCAL_ONE', zone: 'b' }, receipt, [], 0b10)).toBe(
       'LOCAL_ONE needs 1 of 1 replicas in zone b, 0 answered: n2 still pending',
     );

@@ -1,6 +1,18 @@
 // The two phases of a Paxos round. The test answers for each replica, `cluster.calls()` lists the
 // calls that were sent, and `cluster.serve()` lets all calls succeed. `cluster.round()` starts a
 // read that runs as a round.
+//
+// By default, the replicas are n1 to n3, and n1 is the coordinator. `recordAt(key, value, ms)` and
+// `versionAt(ms)` take a time relative to the start of the test. A replica may answer APPLIED
+// (stored), BUSY (refused as overloaded), LOST (the call broke, and may have been executed),
+// `kept(record)` (it keeps that record instead), or `preempted(ms)` (refused, because it has
+// promised another coordinator a ballot of that time). UNSENT is a call that was never sent.
+// `cluster.held` is the record that was proposed last, which `serve` reports in promises.
+// `cluster.nextCalls()` waits for the next calls, such as a retry.
+//
+// A request collects the responses to its client in `answers`, and a response without a `code` is a
+// success. The `outcome` of a failure is `none` if the request certainly had no effect, and
+// otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
@@ -66,6 +78,7 @@ describe('a round', () => {
     expect([cluster.context.counters.rounds, cluster.context.inFlight.count]).toEqual([1, 0]);
   });
 
+  // `n3 at n1` means that n1 holds a hint for n3.
   test.each([
     ['leaves a hint if its record is chosen', { secondAnswer: APPLIED, hints: ['n3 at n1'] }],
     ['leaves no hint if its record is not chosen', { secondAnswer: LOST, hints: [] }],
@@ -169,6 +182,7 @@ describe('a round', () => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1', 'n2');
+    // The round fails at the second refusal, when n3 may still store the record.
     await cluster.answer(BUSY, 'n1', 'n2', 'n3');
     expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'unknown' }]);
   });
@@ -193,6 +207,7 @@ describe('a round', () => {
     expect(valueOf(get.answers[0]?.record)).toBe('v');
   });
 
+  // A lock age says how long a replica has had the last change of a lock, in milliseconds.
   test.each([
     { ages: [3, 9], highest: 9 },
     { ages: [9, undefined], highest: 9 },
@@ -219,11 +234,14 @@ describe('a round', () => {
     const cluster = await ScriptedCluster.start();
     const minVersion = encodeVersion(minimum);
     const get = cluster.round(undefined, { minVersion });
+    // A put ignores minVersion, and succeeds in both cases.
     const put = cluster.put('v', { minVersion: encodeVersion(versionAt(99)) });
     await cluster.serve();
     expect([get.answers, put.answers]).toMatchObject([[{ code, receipt: code && {} }], [SUCCESS]]);
   });
 
+  // The put's id is `versionAt(-1, 9)`. The second argument is the writer id, so 10 is just above
+  // it.
   test.each([
     ['a plain write', { record: recordAt('k', 'later', -1, { version: versionAt(-1, 10) }) }],
     ['a horizon', { horizon: encodeVersion(versionAt(-1, 10)) }],
@@ -259,14 +277,19 @@ test('a coordinator that keeps writing skips the prepare, until a replica loses 
     await cluster.serve();
     if ((await cluster.calls()) !== 'accept n1') prepared.push(value);
   }
+  // A coordinator gets the ballot lease with its second write in a row, so the put of c is the
+  // first that needs no prepare.
   expect(prepared).toEqual(['a', 'b', 'd']);
 });
 
 describe("if a clock that was ahead has left the key's floor in the future,", () => {
+  // The record and its floor are 5 s ahead. Its table lists one request, which is later than the
+  // plain write below.
   const later = { id: versionAt(-50), result: RESULT_CODES.applied, version: versionAt(-50) };
   const dedupTable = encodeDedupTable(versionAt(5_000), [later]);
   const ahead = recordAt('k', 'ahead', 5_000, { dedupTable });
 
+  // `earlierRecords` are found by rounds of the put whose accept is then preempted.
   test.each([
     ['is applied if it is fresh', { fresh: true, earlierRecords: [], code: undefined }],
     ['is refused if it is not fresh', { fresh: false, earlierRecords: [], code: 'REFUSED' }],
@@ -305,6 +328,7 @@ describe("if a clock that was ahead has left the key's floor in the future,", ()
     expect(put.answers).toMatchObject([{ code: 'REFUSED', outcome: 'unknown' }]);
   });
 
+  // In the first case, n1 is the only replica. In the second, the third replica never answers.
   test.each([
     ['is applied if all replicas refused it at first', { refusing: ['n1'], value: 'v' }],
     ['is shadowed if a replica may have stored it', { refusing: ['n1', 'n2'], value: 'ahead' }],
@@ -429,6 +453,7 @@ describe('the memory limit of a coordinator', () => {
     const cluster = await ScriptedCluster.start({ maxBytes });
     const put = cluster.put('v');
     await cluster.answer(PROMISED, 'n1');
+    // n2 is silent, so the prepare is hedged to n3.
     await cluster.nextCalls();
     await cluster.answer(PROMISED, 'n3');
     await cluster.answer(promiseOf(maxBytes), 'n2');

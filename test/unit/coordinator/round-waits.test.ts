@@ -1,6 +1,19 @@
 // What a Paxos round waits for: silent replicas, the backoff after a preemption, its stamp, and
 // other requests for the key. The test answers for each replica, and `cluster.nextCalls()` tells
 // when the next calls are sent. A replica is silent after 20 ms, and the first backoff takes 2 ms.
+//
+// By default, the replicas are n1 to n3, and n1 is the coordinator. `recordAt(key, value, ms)` and
+// `versionAt(ms)` take a time relative to the start of the test. The optional second argument of
+// `versionAt` is the writer id, which is 8 in the other coordinator's ballots. A replica may answer
+// APPLIED (stored), BUSY (refused as overloaded), LOST (the call broke, and may have been
+// executed), `kept(record)` (it keeps that record instead), or `preempted(ms)` (refused, because it
+// has promised another coordinator a ballot of that time). `cluster.serve()` lets all calls
+// succeed, and `cluster.round()` starts a read that runs as a round. Every random pause is half of
+// its upper bound.
+//
+// A request collects the responses to its client in `answers`, and a response without a `code` is a
+// success. The `outcome` of a failure is `none` if the request certainly had no effect, and
+// otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
@@ -26,6 +39,7 @@ import {
 } from './scripted-cluster.js';
 
 const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
+/** Makes a round a step of a transaction: the step that resolves an intent. */
 const RESOLVE = { step: { kind: 'resolve' }, ballotMustExceed: versionAt(-1) } as const;
 
 function ballotOf({ lastPrepare }: ScriptedCluster): Version {
@@ -51,6 +65,7 @@ describe('a silent replica', () => {
     expect(await cluster.nextCalls()).toBe('20 ms: prepare n5');
     await cluster.answer(PROMISED, 'n5');
     expect(await cluster.nextCalls()).toBe('20 ms: prepare n6');
+    // Too short for n6 to count as silent.
     await cluster.time.advance(15);
     expect([await cluster.calls(), cluster.context.counters.hedges]).toEqual(['', 2]);
   });
@@ -71,6 +86,8 @@ describe('a silent replica', () => {
     ['prepare', { promising: [], success: PROMISED }],
     ['accept', { promising: ['n1', 'n2'], success: APPLIED }],
   ])('that a preempted %s depends on', (_, { promising, success }) => {
+    // The retry follows the backoff of 2 ms. Before that, the round waits 20 ms for n3, unless n3
+    // is suspected.
     test.each([
       { gossipStatus: 'alive', retryAfterMs: 22 },
       { gossipStatus: 'suspect', retryAfterMs: 2 },
@@ -117,6 +134,7 @@ test.each(['get', 'round'] as const)(
   async (begin) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const { budget } = cluster.context.hedging;
+    // Empty the budget. UPTIME_MS is the current time on the coordinator's clock.
     while (budget.withdraw(UPTIME_MS));
     // Each request adds a fifth (RETRY_RATIO), so six requests pay for exactly one hedge.
     for (let i = 0; i < 6; i++) {
@@ -192,6 +210,7 @@ describe('a preempted request', () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.round(step);
     for (const ms of pausesMs) {
+      // The other coordinator's ballot is always 1 ms ahead of the current time.
       await cluster.answer(preempted(cluster.nowMs - UPTIME_MS + 1), 'n1');
       expect(await cluster.nextCalls()).toBe(`${ms} ms: prepare n1`);
     }
@@ -216,6 +235,7 @@ describe('a preempted request', () => {
     await cluster.answer(PROMISED, ...asked);
     await cluster.answer(preempted(5), ...asked);
     await cluster.calls();
+    // The number of timers. The cancellation must remove the timer of the pause.
     const { waiting } = cluster.time;
     cluster.cancel(put);
     expect(cluster.time.waiting).toBe(waiting - 1);
@@ -354,7 +374,7 @@ describe('a request that waits for another request on its key', () => {
     ],
     [
       'needs another round if its id equals the ballot',
-      { begin: (cluster) => cluster.put('', { add: 1 }, versionAt(0, 7)), rounds: 2 },
+      { begin: (cluster) => cluster.put('', { add: 1 }, versionAt(0, OWN_WRITER)), rounds: 2 },
     ],
   ])('%s', async (_, { begin, rounds }) => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
@@ -382,10 +402,12 @@ describe('a request that waits for another request on its key', () => {
       await cluster.serve();
       expect(adds[index]?.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
       expect(adds[1 - index]?.answers).toMatchObject([{ result: RESULT_CODES.added }]);
+      // The first addition leads the round. If it is canceled, the other needs a second round.
       expect([valueOf(cluster.held), cluster.context.counters.rounds]).toEqual(['11', 2 - index]);
     },
   );
 
+  // The second request is refused if its id is below the version of the key's record, at -100 ms.
   test.each([
     ['refused', { id: versionAt(-200), calls: 'prepare n1' }],
     ['answered', { id: versionAt(-2), calls: 'prepare n1, accept n1' }],

@@ -1,6 +1,15 @@
 // LINEARIZABLE and plain requests on one key, with three real replicas. The first argument of a
 // cluster method is the coordinator, 0 to 2. `put` and `get` are LINEARIZABLE, and `plain` writes
 // at QUORUM. A node in `cluster.cut` is cut off from the others.
+//
+// The nodes 0 to 2 have the ids n1 to n3. `cluster.id()` returns a new version, which also serves
+// as a request id. `cluster.promise` makes one replica promise a ballot, as if a round had been
+// abandoned, and `cluster.settle` runs a round that changes no value.
+//
+// The third argument of `put` is its condition, or NO_BYTES for none. Its result is `applied`,
+// `lost` (the condition did not match), or `never` (its outcome was asked for before it arrived). A
+// response without a `code` is a success. The `outcome` of a failure is `none` if the request
+// certainly had no effect, and otherwise `unknown`.
 
 import { describe, expect, test } from 'vitest';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
@@ -38,6 +47,7 @@ describe('LINEARIZABLE requests', () => {
   test('compare an expected version with the last change, not with the last ballot', async () => {
     const cluster = await Cluster.start();
     const { version } = await cluster.put(0, 'a');
+    // This put loses. It gives the record a new ballot, but does not change the value.
     await cluster.put(1, 'x', ABSENT);
     const expectFirst = encodeExpectation({
       kind: 'version',
@@ -58,6 +68,7 @@ describe('LINEARIZABLE requests', () => {
 
   test('report the highest lock age that any replica knows', async () => {
     const cluster = await Cluster.start();
+    // A lock age says how long a replica has had the last change of a value that looks like a lock.
     const ask = (node: number) =>
       cluster.run(node, getOf('k', { level: 'LINEARIZABLE', lockAge: true, deadlineMs: Infinity }));
     expect((await ask(0)).record).toBeUndefined();
@@ -96,27 +107,27 @@ describe('LINEARIZABLE requests', () => {
 
   test('report the outcome of another request, which can no longer take effect afterwards', async () => {
     const cluster = await Cluster.start();
-    const [done, open] = [cluster.id(), cluster.id()];
+    const [done, unsent] = [cluster.id(), cluster.id()];
     await cluster.put(0, 'a', NO_BYTES, done);
     expect((await cluster.outcome(1, done)).result).toBe(RESULT_CODES.applied);
-    expect((await cluster.outcome(1, open)).result).toBe(RESULT_CODES.never);
-    expect((await cluster.put(2, 'late', NO_BYTES, open)).result).toBe(RESULT_CODES.never);
+    expect((await cluster.outcome(1, unsent)).result).toBe(RESULT_CODES.never);
+    expect((await cluster.put(2, 'late', NO_BYTES, unsent)).result).toBe(RESULT_CODES.never);
     expect(await cluster.get(0)).toBe('a');
   });
 
   test('never take effect after their outcome was reported as forgotten', async () => {
     const cluster = await Cluster.start();
     await cluster.put(0, 'a');
-    const open = cluster.id();
+    const unsent = cluster.id();
     await cluster.time.advance(10);
-    // Only n3 gets this plain write, which raises the key's floor there above the id `open`.
+    // Only n3 gets this plain write, which raises the key's floor there above the id `unsent`.
     cluster.cut.add('n1').add('n2');
     await cluster.run(2, putOf('k', recordFor('plain', cluster.id()), { level: 'ONE' }));
     cluster.cut.delete('n1');
-    expect((await cluster.outcome(2, open)).code).toBe('REFUSED');
+    expect((await cluster.outcome(2, unsent)).code).toBe('REFUSED');
     cluster.cut.clear();
     cluster.cut.add('n3');
-    expect((await cluster.put(0, 'late', NO_BYTES, open)).code).toBe('REFUSED');
+    expect((await cluster.put(0, 'late', NO_BYTES, unsent)).code).toBe('REFUSED');
   });
 
   test('are never answered with a record below minVersion, not even by a round', async () => {
@@ -145,7 +156,7 @@ describe('LINEARIZABLE requests', () => {
   test('use a ballot above a tombstone GC horizon that was promised during the round', async () => {
     const cluster = await Cluster.start();
     await cluster.put(0, 'before');
-    const partition = partitionOf(hashKey(KEY, false));
+    const partition = partitionOf(hashKey(KEY, /* keyGroups */ false));
     cluster.beforeApply = () => {
       const wallMs = cluster.time.clock.wallMs();
       const horizon = encodeVersion({ wallMs, logical: 0xffff, writerHi: 0, writerLo: 0 });
@@ -153,6 +164,7 @@ describe('LINEARIZABLE requests', () => {
     };
     const { code, outcome } = await cluster.put(1, 'after');
     expect({ code, outcome }).toEqual({ code: undefined, outcome: 'none' });
+    // Each replica has promised the horizon, which is a version of 16 bytes.
     expect(cluster.replicas.map(({ horizons }) => horizons.of(partition).promised.length)).toEqual([
       16, 16, 16,
     ]);
@@ -161,6 +173,7 @@ describe('LINEARIZABLE requests', () => {
 
   test('ignore answers that arrive after the deadline', async () => {
     const cluster = await Cluster.start();
+    // The deadline passes just before the second accept, which would complete the majority.
     let heard = 0;
     cluster.beforeApplied = () => {
       heard += 1;
@@ -210,6 +223,7 @@ describe('LINEARIZABLE requests', () => {
       NodeResponse,
       NodeResponse,
     ];
+    // Two rounds, each with an accept for every replica.
     expect(cluster.accepts).toBe(2 * NODES.length);
     expect([lost.result, valueOf(lost.record), lost.version]).toEqual([
       RESULT_CODES.lost,
@@ -227,6 +241,7 @@ describe('LINEARIZABLE requests', () => {
 
   test('do not transfer a record that the coordinator chose itself, but notice when another node has changed it', async () => {
     const cluster = await Cluster.start();
+    // Returns the result, the number of prepares, and the number of promises that carried a record.
     const write = async (node: number, value: string, before: string) => {
       // Otherwise a ballot lease would save the prepare.
       await cluster.time.advance(LEASE_MS);
@@ -345,6 +360,7 @@ describe('plain requests', () => {
     const cluster = await Cluster.start();
     const [clock] = cluster.clocks as [VirtualClock];
     clock.skewMs = 280_000;
+    // The other replicas refuse a ballot that is so far ahead, so only n1 promises it.
     expect((await cluster.settle(0)).code).toBe('NO_QUORUM');
     clock.skewMs = 0;
     expect((await cluster.put(1, 'a')).result).toBe(RESULT_CODES.applied);
@@ -363,6 +379,8 @@ describe('plain requests', () => {
       const { hlc } = cluster.replicas[0] as LocalReplica;
       clock.skewMs = 280_000;
       expect((await cluster.settle(0)).code).toBe('NO_QUORUM');
+      // In the second run, the node's hybrid clock is also at the highest version that it may
+      // issue.
       if (isAtLimit) hlc.observe(maxVersionAt(hlc.limitMs));
       clock.skewMs = 0;
       const other = bytes('other');
@@ -449,6 +467,7 @@ describe('plain requests', () => {
       await cluster.put(0, 'a');
       const wallMs = cluster.time.clock.wallMs() + 100;
       const ballot = encodeVersion({ ...cluster.id(), wallMs });
+      // A promise that is adopted as in a rebuild puts n1's record in doubt.
       void cluster.replicas[0]?.promiseTransfer.adopt([{ key: KEY, ballot }]);
       await cluster.time.runReady();
       if (level !== 'ALL') cluster.cut.add('n3');

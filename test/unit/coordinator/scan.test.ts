@@ -1,5 +1,13 @@
 // Scans through one coordinator, n1, with replicas in memory. `createCluster(3, 3)` has three nodes
 // and three replicas of each key.
+//
+// A scan is at QUORUM by default. `cluster.scan` returns one page, `cluster.scanAll` the entries of
+// all pages, and `names` their keys. On a replica, `scans` lists the calls that it got, `corrupt`
+// has the keys that it cannot read, and `scanWork` limits the entries that it reads per call. Its
+// `fate` says whether a call works, is refused as overloaded, or is lost before it is executed.
+//
+// `recordAt(key, value, ms)` and `versionAt(ms)` take a time relative to the start of the test. The
+// outcome `none` means that a failed request had no effect.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -35,6 +43,7 @@ function hold(cluster: Cluster, key: string, versions: readonly number[]): void 
 }
 
 describe('a scan of three replicas', () => {
+  // For each key, its version on each of the three replicas.
   const held = fc.array(fc.array(fc.integer({ min: 0, max: 4 }), { minLength: 3, maxLength: 3 }), {
     minLength: KEYS.length,
     maxLength: KEYS.length,
@@ -114,7 +123,7 @@ test('replicas that agree send a digest, and are asked again only if one differs
   );
   expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true]]);
   // Make n3 the slower peer, so that keys are read again from n2, which repairs n2.
-  cluster.coordinator.recordPing('n3', 5);
+  cluster.coordinator.recordPing('n3', /* roundTripMs */ 5);
   for (const differ of [
     () => hold(cluster, 'key-07', [1, 2]),
     () => n2.records.delete('key-39'),
@@ -230,6 +239,7 @@ test('repair during a scan copies records unchanged, and the page leaves out exp
 
 test('a page is limited in bytes, but a single larger record is still returned', async () => {
   const cluster = createCluster(1, 1);
+  // A page holds 1 MiB: one of these values, but not two.
   const large = 'x'.repeat(600_000);
   for (const key of ['a', 'b', 'c']) cluster.peers[0]?.hold(recordAt(key, large, 1), key);
   cluster.peers[0]?.hold(recordAt('d', large.repeat(2), 1), 'd');
@@ -301,7 +311,7 @@ test('a key that one replica cannot read is read from the others, and is named i
   if (failed.kind === 'failure') expect(failed.message).toContain('"key-07"');
 });
 
-test('a token is refused if it is made up, or belongs to another range, direction or cluster', async () => {
+test('a token is refused if it is made up, or belongs to another range or direction', async () => {
   const cluster = createCluster(3, 3);
   for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
   const page = await cluster.scan({ limit: 3 });
@@ -329,6 +339,7 @@ test('a well-formed token cannot lead a scan out of its range', async () => {
     [true, 'd'],
   ] as const) {
     const range = { gte: bytes('b/'), lt: bytes('b0'), reverse };
+    // The token tells the scan to continue at `key`, which is before the start of its range.
     const token = encodeScanToken({ clusterId: 'test', ...range }, bytes(key));
     expect(await cluster.scan({ ...range, token })).toMatchObject({ code: 'INVALID_ARGUMENT' });
   }
@@ -371,6 +382,7 @@ test('a scan completes without a silent node, and later scans do not ask that no
   if (hangs === undefined) throw new Error('no other node was asked');
   hangs.delayMs = () => 60_000;
   expect(names(await cluster.scanAll())).toEqual(KEYS);
+  // A node counts as silent after 20 ms (MIN_SILENCE_MS).
   await cluster.time.advance(20);
   const asked = hangs.scans.length;
   expect(names(await cluster.scanAll())).toEqual(KEYS);

@@ -1,3 +1,6 @@
+// Runs on three simulated nodes without other faults. A put at QUORUM completes before the slow
+// replica has stored it, so a read that asks that replica finds it behind, and tries to repair it.
+
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { OVERDUE_CALL_MS } from '../../../src/core/load/tuning.js';
@@ -19,6 +22,7 @@ test.each(Object.entries(READS))(
       for (const { disk } of nodes.slice(-1)) disk.slowness = 1_500;
       const timesMs = await Promise.all(
         Array.from({ length: 100 }, async (__, i) => {
+          // Start one put every 100 ms.
           await sim.sleep(100 * i);
           await kv.put(`${i}/`, 'new');
           const beganMs = kernel.nowMs;

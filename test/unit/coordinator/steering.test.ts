@@ -1,4 +1,7 @@
 // How the status that gossip reports for a node affects the calls that a coordinator sends to it.
+//
+// A scripted replica keeps its calls in `waiting`, until `answer` responds to the oldest. A request
+// collects the responses to its client in `answers`, and a response without a `code` is a success.
 
 import { expect, test } from 'vitest';
 import {
@@ -51,6 +54,7 @@ test('a dead node gets a hint instead of the write, and the receipt lists it as 
   n2?.answer({ kind: 'applied' });
   expect(answers).toMatchObject([{ code: undefined }]);
   expect(answers[0]?.receipt?.replicas[2]).toMatchObject({ node: 'n3', result: 'unreachable' });
+  // n3 gets a hint for the key k.
   expect(fixture.hinted).toEqual(['n3 k']);
   fixture.coordinator.setGossipStatus('n3', 'alive');
   fixture.run(put());
@@ -74,6 +78,7 @@ test('a suspected or dead node that answers is used again at once, and is report
   fixture.coordinator.setGossipStatus('n3', 'dead');
   n1?.answer({ kind: 'applied' });
   n3?.answer({ kind: 'refused', code: 'OVERLOADED', message: 'busy' });
+  // `alive` lists the nodes that the coordinator has reported to gossip as responsive.
   expect(fixture.alive).toEqual(['n1', 'n3']);
   fixture.run(put());
   expect(n3?.waiting).toHaveLength(1);

@@ -1,4 +1,8 @@
 // Batching: LINEARIZABLE requests that wait for the same key on one coordinator share a round.
+//
+// `Cluster` has three real replicas of one key, and its methods take the index of the coordinator.
+// The third argument of `put` is its condition, and the result `lost` means that the condition did
+// not match. `cluster.accepts` counts accept calls, so each round adds three.
 
 import { describe, expect, test } from 'vitest';
 import { encodeCount, unpackSum, withSum } from '../../../src/core/paxos/addition.js';
@@ -23,6 +27,7 @@ function add(cluster: Cluster, delta: number, node = 0): Promise<NodeResponse> {
   return cluster.run(node, operationOf('put', KEY, recordFor('', cluster.id()), choices));
 }
 
+/** Returns the counter's value after an addition, which the response packs into its version. */
 function sumOf({ result, version }: NodeResponse): number | undefined {
   return result === RESULT_CODES.added && version !== undefined
     ? unpackSum(readVersion(version, 0))
@@ -77,8 +82,10 @@ describe('requests that wait for the same key on one node', () => {
 
   test('have an unknown outcome if their first ballot is preempted and the next round refuses them', async () => {
     const cluster = await Cluster.start();
+    // `late` is a serial request, which a key refuses once it has seen the client's next one.
     const choices = { level: 'LINEARIZABLE', add: 1, inTurn: true, deadlineMs: 60_000 } as const;
     const late = operationOf('put', KEY, recordFor('', cluster.id()), choices);
+    // Runs just before the first accept is sent.
     cluster.beforeApply = () => {
       // Another coordinator has answered the next request of the same client.
       const ballot = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 10 };
@@ -96,6 +103,8 @@ describe('requests that wait for the same key on one node', () => {
       }
     };
     const [first, refused] = await Promise.all([add(cluster, 10), cluster.run(0, late)]);
+    // 10 plus the other coordinator's 1. The outcome of `late` is unknown, because n1 has stored
+    // the first proposal.
     expect(sumOf(first)).toBe(11);
     expect(refused).toMatchObject({ code: 'REFUSED', outcome: 'unknown' });
   });

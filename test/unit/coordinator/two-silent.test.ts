@@ -1,3 +1,7 @@
+// A QUORUM of five replicas is three, so a request must get past two silent replicas by hedging.
+// The replicas are in memory and empty. Each test waits 200 ms, which allows several hedges of 20
+// ms.
+
 import { expect, test } from 'vitest';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
@@ -12,7 +16,7 @@ const PAIRS = IDS.slice(1).flatMap((a, at) => IDS.slice(at + 2).map((b) => [a, b
 /**
  * Returns a cluster in which all five nodes hold every key, and the `silent` ones do not respond.
  */
-function worldWithout(silent: readonly string[]): World {
+function createWorldWithSilent(silent: readonly string[]): World {
   const time = createVirtualTime(START_MS);
   const members = IDS.map((id) => ({ id, address: `${id}:1`, zone: 'a' }));
   const peers = new Map(IDS.map((id) => [id, new MemoryPeer(id, time)]));
@@ -22,7 +26,7 @@ function worldWithout(silent: readonly string[]): World {
 }
 
 test.each(PAIRS)('reads succeed while %s and %s of five replicas are silent', async (...silent) => {
-  const world = worldWithout(silent);
+  const world = createWorldWithSilent(silent);
   const reads = Array.from({ length: 20 }, () => getOf('k', { deadlineMs: Infinity }));
   for (const read of reads) world.coordinator.execute(read);
   await world.time.advance(200);
@@ -30,7 +34,7 @@ test.each(PAIRS)('reads succeed while %s and %s of five replicas are silent', as
 });
 
 test.each(PAIRS)('scans succeed while %s and %s of five replicas are silent', async (...silent) => {
-  const world = worldWithout(silent);
+  const world = createWorldWithSilent(silent);
   const scan = {
     kind: 'scan',
     gte: NO_BYTES,

@@ -1,3 +1,6 @@
+// `new AimdWindow(min, max)` starts at its minimum. `grow()` reports a timely answer.
+// `shrink(sentAtMs, nowMs)` reports that a call met overload, which halves the window.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { AimdWindow } from '../../../src/core/load/aimd-window.js';
@@ -15,13 +18,14 @@ describe('a window', () => {
     expect(grown(window, 32)).toBe(64);
     window.shrink(1, 2);
     expect(window.size).toBe(32);
-    // From now on it grows by its minimum with every window.
+    // From now on it grows by a little less than its minimum, 16, with every window.
     expect(grown(window, 32)).toBeLessThanOrEqual(48);
     expect(window.size).toBeGreaterThan(44);
   });
 
   test('halves once for all calls that were in flight, and again for calls sent after that', () => {
     const window = new AimdWindow(16, 512);
+    // Enough to reach the maximum.
     grown(window, 1_000);
     window.shrink(10, 20);
     for (let sent = 11; sent < 20; sent++) window.shrink(sent, 30);

@@ -1,3 +1,7 @@
+// `ResponseTimes` tracks how fast one peer responds. Its methods take times in milliseconds:
+// `recordSent(nowMs)`, `recordResponse(sentAtMs, nowMs)`, `recordLatency(elapsedMs, nowMs)` and
+// `isSilent(nowMs)`. A fast peer is silent after 20 ms without a response.
+
 import { expect, test } from 'vitest';
 import { ResponseTimes } from '../../../src/core/load/response-times.js';
 import { orderPeers } from '../../../src/coordinator/peers/peer-state.js';
@@ -31,6 +35,7 @@ test('peers are ordered with the local node first, then by speed, then by prefer
     { local: false, typicalMs: 0, isSuspected: true },
     { local: false, typicalMs: 1, isSuspected: false },
   ];
+  // The result has indexes into `peers`, whose own order is the preference.
   expect(orderPeers(peers)).toEqual([2, 1, 4, 0, 3]);
 });
 
@@ -48,5 +53,6 @@ test('a lost call makes a peer silent only until a later call is answered', () =
 test('a silent peer that has not been called for over a second is tried again', () => {
   const times = new ResponseTimes();
   times.recordSent(0);
+  // A coordinator calls a peer last only while the peer is recently silent.
   expect([times.isRecentlySilent(100), times.isRecentlySilent(1_500)]).toEqual([true, false]);
 });

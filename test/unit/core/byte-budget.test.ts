@@ -1,3 +1,8 @@
+// A `ByteBudget` limits a node's memory, and each connection has an account in it. `charge` counts
+// bytes of work in progress, and `chargeBuffer` bytes that wait in the connection's buffers. A
+// negative number releases bytes. A claim is work that waits for room, and to evict an account is
+// to close its connection.
+
 import { expect, test } from 'vitest';
 import {
   ByteAccount,
@@ -46,6 +51,7 @@ test('accounts take turns, however many claims each has', () => {
   full.charge(4 * MB);
   for (const account of [a, a, a, b, b, b]) account.claim();
   full.close();
+  // The budget has room for four of the six claims.
   expect(started.join('')).toBe('abab');
 });
 
@@ -74,6 +80,7 @@ test('full buffers evict the connections that have been idle longest, and no mor
   const { budget, evicted, open } = createBudget();
   const [moving, stalled, later] = [open('moving'), open('stalled'), open('later')];
   for (const account of [moving, stalled, later]) account.chargeBuffer(6 * MB);
+  // Any progress counts as activity, so `stalled` has now been idle longest.
   moving.chargeBuffer(-1);
   open('new').chargeBuffer(3 * MB);
   expect(evicted).toEqual(['stalled']);
@@ -110,6 +117,7 @@ test('a closed account has given back everything, and its claims never start', (
 test('work that is aborted while it waits ends at once, and leaves no bytes charged', async () => {
   const { budget, open } = createBudget();
   const a = open('a');
+  // The connection is at its limit, so the work must wait.
   a.chargeBuffer(2 * MB);
   const signal = new Cancellation();
   const ended = a.runWithBytes(MB, signal, () => Promise.reject(new Error('gone')));
@@ -123,6 +131,7 @@ test('a read whose result does not fit is repeated once there is room', async ()
   const { open } = createBudget();
   const a = open('a');
   let reads = 0;
+  // Each result is the number of reads so far, and has a size of 1 MB.
   const read = () =>
     a.read(
       new Cancellation(),
@@ -130,9 +139,11 @@ test('a read whose result does not fit is repeated once there is room', async ()
       () => MB,
     );
   expect(await read()).toBe(1);
+  // A connection may buffer four times its limit before results are discarded.
   a.chargeBuffer(8 * MB);
   const repeated = read();
   await expect.poll(() => a.waits).toBe(1);
   a.chargeBuffer(-8 * MB);
+  // The result of the second read was discarded.
   expect(await repeated).toBe(3);
 });

@@ -1,3 +1,7 @@
+// `computeClockHealth` takes the offsets of a node's peers: each peer's clock minus the node's own.
+// It returns how far the node is from the median of all clocks, and whether that quarantines it.
+// `LAW` has the fixed seed and the number of runs of a property.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
@@ -9,7 +13,7 @@ import { LAW } from './arbitraries.js';
 
 const MAX_DRIFT_MS = 500;
 const offsets = fc.array(fc.integer({ min: -100_000, max: 100_000 }), { maxLength: 9 });
-const small = fc.integer({ min: -MAX_DRIFT_MS / 2, max: MAX_DRIFT_MS / 2 });
+const goodClockError = fc.integer({ min: -MAX_DRIFT_MS / 2, max: MAX_DRIFT_MS / 2 });
 
 /** The offsets that node `index` measures when the clocks of the cluster have these errors. */
 function seenBy(errorsMs: readonly number[], index: number): number[] {
@@ -96,7 +100,7 @@ describe('a clock', () => {
   test('that agrees with a majority is healthy, whatever the other clocks show', () => {
     const clusters = fc.integer({ min: 1, max: 5 }).chain((good) =>
       fc.record({
-        good: fc.array(small, { minLength: good, maxLength: good }),
+        good: fc.array(goodClockError, { minLength: good, maxLength: good }),
         bad: fc.array(fc.integer(), { maxLength: good - 1 }),
       }),
     );
@@ -113,7 +117,8 @@ describe('a clock', () => {
 
   test('far from a majority that agrees is quarantined', () => {
     const clusters = fc.record({
-      good: fc.array(small, { minLength: 2, maxLength: 5 }),
+      good: fc.array(goodClockError, { minLength: 2, maxLength: 5 }),
+      // A good clock is off by at most 250 ms, so each of these is over 500 ms from every good one.
       bad: fc.constantFrom(-60_000, -1_001, 1_001, 60_000),
     });
     fc.assert(
@@ -137,9 +142,13 @@ describe('the offset of an SDK', () => {
   test('is not moved by a minority of wrong clocks', () => {
     expect(medianOffset([2, 1_000_000, 1])).toBe(2);
     fc.assert(
-      fc.property(fc.array(small, { minLength: 3, maxLength: 5 }), fc.integer(), (good, bad) => {
-        expect(Math.abs(medianOffset([...good, bad]))).toBeLessThanOrEqual(MAX_DRIFT_MS / 2);
-      }),
+      fc.property(
+        fc.array(goodClockError, { minLength: 3, maxLength: 5 }),
+        fc.integer(),
+        (good, bad) => {
+          expect(Math.abs(medianOffset([...good, bad]))).toBeLessThanOrEqual(MAX_DRIFT_MS / 2);
+        },
+      ),
       LAW,
     );
   });
@@ -148,6 +157,9 @@ describe('the offset of an SDK', () => {
 test.each([2, 3, 4, 5, 6, 7, 8, 9])(
   'among %i members, neither one clock nor a minority confirms a time',
   (members) => {
+    // A time is confirmed once half of the members' clocks, and at least two, have reached it.
+    // These clocks, at 9,000 ms, are one too few. A further clock confirms only its own time of 100
+    // ms.
     const ahead = Array<number>(Math.max(Math.floor((members - 1) / 2), 1)).fill(9_000);
     expect(findConfirmedTime(ahead, members)).toBe(-Infinity);
     expect(findConfirmedTime([100, ...ahead], members)).toBe(100);

@@ -66,7 +66,7 @@ describe('a majority', () => {
 });
 
 test('a read reaches a replica of the write before it, for all levels that guarantee this', () => {
-  const promises: readonly (readonly [write: Consistency, read: Consistency])[] = [
+  const levelPairs: readonly (readonly [write: Consistency, read: Consistency])[] = [
     ['QUORUM', 'QUORUM'],
     ['LOCAL_QUORUM', 'LOCAL_QUORUM'],
     ['LINEARIZABLE', 'LINEARIZABLE'],
@@ -77,7 +77,7 @@ test('a read reaches a replica of the write before it, for all levels that guara
     ['ONE', 'ALL'],
   ];
   fc.assert(
-    fc.property(fc.constantFrom(...promises), replicaCounts, ([write, read], replicas) => {
+    fc.property(fc.constantFrom(...levelPairs), replicaCounts, ([write, read], replicas) => {
       expect(
         overlap(neededReplicas(write, replicas), neededReplicas(read, replicas), replicas),
       ).toBe(true);

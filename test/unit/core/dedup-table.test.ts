@@ -1,3 +1,10 @@
+// A lookup finds a request `recorded` with its result, `new`, or `forgotten` if the table can no
+// longer tell. Requests that are evicted from the main list move to a small table for their writer,
+// which keeps those that the writer may still retry (its "open" requests).
+//
+// `answeredIn` returns the main list, and `LAW` has the fixed seed and the number of runs of a
+// property. Any number below SERIAL_FLAG can be stored as a result.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { lookUpRequest, recordRequest } from '../../../src/core/paxos/deduplication.js';
@@ -82,6 +89,7 @@ test('a request takes about nine bytes if one client writes a key twice a second
   );
 });
 
+/** A version whose other fields are as high as possible, so that its encoding is long. */
 const far = (wallMs: number, writerLo: number): Version => ({
   wallMs,
   logical: MAX_LOGICAL,
@@ -193,7 +201,7 @@ test('a deduplication table keeps only the last serial request of each client, a
       let dedupTable = encodeDedupTable(FLOOR);
       const serialIds = given.map((client, i) => ({ ...at(NOW_MS + i), writerLo: client }));
       for (const id of serialIds) {
-        expect(lookUpRequest(dedupTable, id, true).kind).toBe('new');
+        expect(lookUpRequest(dedupTable, id, /* isSerial */ true).kind).toBe('new');
         const request = { id, result: RESULT_CODES.added | SERIAL_FLAG, version: id };
         dedupTable = recordRequest(dedupTable, request, NOW_MS);
       }
@@ -202,7 +210,7 @@ test('a deduplication table keeps only the last serial request of each client, a
         const known = isLast
           ? { kind: 'recorded', result: RESULT_CODES.added, version: id }
           : { kind: 'forgotten' };
-        expect(lookUpRequest(dedupTable, id, true)).toEqual(known);
+        expect(lookUpRequest(dedupTable, id, /* isSerial */ true)).toEqual(known);
       }
       expect(floorOf(dedupTable)).toEqual(FLOOR);
     }),
@@ -226,12 +234,18 @@ const writerTableBytesAfter = (writers: number) =>
 
 describe('a key with far more requests than its table holds', () => {
   test('still knows the open requests of an idle writer, and treats its other ids as new', () => {
+    // Writer 1 uses every other millisecond. `openMs` says that its last 500 ms are still open.
     const ids = Array.from({ length: MAX_DEDUP_ENTRIES }, (_, n) => idOf(1, NOW_MS - 500 + 2 * n));
     let table = encodeDedupTable(FLOOR);
-    for (const id of ids) table = recordRequest(table, applied(id), NOW_MS, 0, 500);
-    table = crowded(table, 100);
+    for (const id of ids)
+      table = recordRequest(table, applied(id), NOW_MS, /* maxDriftMs */ 0, /* openMs */ 500);
+    table = crowded(table, /* writers */ 100);
     for (const id of ids) {
-      expect(lookUpRequest(table, id)).toEqual({ kind: 'recorded', result: 1, version: id });
+      expect(lookUpRequest(table, id)).toEqual({
+        kind: 'recorded',
+        result: RESULT_CODES.applied,
+        version: id,
+      });
       expect(lookUpRequest(table, { ...id, wallMs: id.wallMs - 1 }).kind).toBe('new');
     }
     expect(lookUpRequest(table, idOf(2, NOW_MS - 900)).kind).toBe('new');
@@ -239,6 +253,7 @@ describe('a key with far more requests than its table holds', () => {
 
   test('keeps little for writers whose requests have ended, and a bounded amount for many writers', () => {
     expect(writerTableBytesAfter(1)).toBeLessThan(50);
+    // All writer tables of a key are limited to 16 KiB.
     expect(writerTableBytesAfter(1_000)).toBeLessThanOrEqual(16 * 1024);
   });
 
@@ -247,6 +262,7 @@ describe('a key with far more requests than its table holds', () => {
       writer: fc.oneof(fc.nat(2), fc.nat(2_000)),
       ageMs: fc.oneof(fc.nat(300), fc.integer({ min: -3_000, max: MAX_RETRY_AGE_MS + 300 })),
       openMs: fc.nat(300),
+      // True for about one step in 400.
       isEarlierRelease: fc.nat(400).map((n) => n === 7),
     });
     const anySteps = fc.array(step, { minLength: 200, maxLength: 900, size: 'max' });
@@ -257,7 +273,7 @@ describe('a key with far more requests than its table holds', () => {
         for (const [n, { writer, ageMs, openMs, isEarlierRelease }] of steps.entries()) {
           const id = idOf(writer, NOW_MS + n - ageMs);
           if (lookUpRequest(table, id).kind !== 'new') continue;
-          table = recordRequest(table, applied(id), NOW_MS + n, 500, openMs);
+          table = recordRequest(table, applied(id), NOW_MS + n, /* maxDriftMs */ 500, openMs);
           if (isEarlierRelease) table = encodeDedupTable(floorOf(table), answeredIn(table));
           answered.push(id);
         }

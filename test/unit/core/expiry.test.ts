@@ -1,3 +1,10 @@
+// Tests records that expire. A record's `changed` field, if present, is the version that users see,
+// which can be below the version at which it is stored. An expiry tombstone replaces an expired
+// value on disk, to free its space.
+//
+// `keys`, `versions` and `recordFields` generate random inputs, and `LAW` has the fixed seed and
+// the number of runs of a property.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
@@ -35,6 +42,8 @@ import {
 import { keys, LAW, recordFields, versions } from './arbitraries.js';
 
 const KEY = Buffer.from('k');
+/** The size of the expiry time in a record. */
+const EXPIRY_BYTES = 6;
 const wallTimes = fc.integer({ min: 0, max: MAX_WALL_MS });
 
 describe('a record with an expiry', () => {
@@ -64,7 +73,9 @@ describe('a record with an expiry', () => {
         const record = encodeRecord(key, fields);
         const extendedHeader = extendedHeaderOf(record);
         expect(extendedHeaderOf(extendedHeader)).toBe(extendedHeader);
-        expect(extendedHeader.length).toBeLessThanOrEqual(HEADER_BYTES + 6 + VERSION_BYTES);
+        expect(extendedHeader.length).toBeLessThanOrEqual(
+          HEADER_BYTES + EXPIRY_BYTES + VERSION_BYTES,
+        );
         expect(changedVersionOf(extendedHeader)).toEqual(fields.changed ?? fields.version);
         expect(isExtendedHeader(extendedHeader) && isExtendedHeader(record)).toBe(true);
         expect(isExtendedHeader(extendedHeader.subarray(0, -1))).toBe(false);
