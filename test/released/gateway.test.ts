@@ -16,6 +16,7 @@ const RELAXED = new Set(['openapi components schemas Operation required[]: "key"
 test('the gateway has the routes, statuses and fields of every release', async () => {
   await using cluster = await InProcessCluster.start(1);
   const today = new Set(await gatewayFactsOf(ROOT, cluster.endpoints));
+  // The recordings of the gateway begin with 0.7.0.
   const released = RELEASES.slice(RELEASES.indexOf('0.7.0')).flatMap((release) =>
     readReleased(release, 'gateway.txt').trimEnd().split('\n'),
   );

@@ -1,3 +1,6 @@
+// The proto file must stay compatible with that of every release. `protoFacts` turns a proto text
+// into one line for each declaration. The tests that edit a released file check the comparison
+// itself.
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';

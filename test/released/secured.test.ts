@@ -32,6 +32,7 @@ test.each(RELEASES.filter((release) => existsSync(archiveOf(release))))(
       expect(Buffer.from((await n1.get(text('orders/1'))).value).toString()).toBe('kept');
       expect(await codeOf(n1.get(text('stock/1')))).toBe('FORBIDDEN');
     });
+    // The certificate must be older than the recorded revocation.
     const stolen = await cluster.ca.identity('admin', 'thief', { notBeforeMs: Date.UTC(2024, 0) });
     await expect(askAs(stolen, endpoint, (n1) => n1.status())).rejects.toThrow('was revoked');
   },

@@ -4,6 +4,10 @@
 //
 // The relay decodes and encodes every message. If both ends receive what was recorded, today's code
 // can replace either end. An `Exchange` is one recorded call with its response.
+//
+// `wire.call` and `wire.answer` decode a call and a response into plain data (a `Form`), without
+// the ids and timeouts that differ each time. A greeting is the hello and the welcome that open a
+// channel.
 
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import type { Member } from '../../src/core/cluster/placement.js';
@@ -45,7 +49,8 @@ describe.each(RELEASES)('with the recorded messages of release %s', (release) =>
     test("today's code sends the recorded hello and the recorded welcome", async () => {
       const welcome = await client.greet(greeting);
       const hello = wire.decode('CallFrame', greeting.sent)['hello'] as Form;
-      // Released nodes ignore the features of an SDK. The first release lacks the field.
+      // Today's SDK adds its features to the hello (`knows`), which released nodes ignore. The
+      // proto file of 0.1.0 lacks that field, so decoding drops it.
       const added = service === 'Kv' && release !== '0.1.0' ? { knows: ['key-groups'] } : {};
       expect(node.hellos.get(service)).toEqual({ ...hello, ...added });
       expect(welcome).toEqual(wire.decode('AnswerFrame', greeting.answered));
@@ -60,8 +65,10 @@ describe.each(RELEASES)('with the recorded messages of release %s', (release) =>
         expect(node.arrived.map((call) => wire.call(call))).toEqual(
           sent.map((call) => wire.call(call)),
         );
-        const said = answersIn(wire, exchange.answered).map((answer) => wire.answer(answer, name));
-        expect(answers.map((answer) => wire.answer(answer, name))).toEqual(said);
+        const recordedAnswers = answersIn(wire, exchange.answered).map((answer) =>
+          wire.answer(answer, name),
+        );
+        expect(answers.map((answer) => wire.answer(answer, name))).toEqual(recordedAnswers);
       },
     );
   });
@@ -81,14 +88,14 @@ test.each(RELEASES)(
     const { wall_ms: wallMs, placement_version: placementVersion } = answersIn(wire, ping.answered)
       .map((answer) => wire.answer(answer, ping.name)['body'] as Form)
       .at(0) as Form;
-    expect(await link.ping(10_000)).toEqual({
+    expect(await link.ping(/* timeoutMs */ 10_000)).toEqual({
       kind: 'pong',
       wallMs,
       placementVersion,
       quarantined: false,
     });
     expect(node.arrived.map((call) => wire.call(call))).toEqual([{ kind: 'CALL_PING' }]);
-    await link.close(0);
+    await link.close(/* graceMs */ 0);
     node.close();
   },
 );

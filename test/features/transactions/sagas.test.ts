@@ -1,5 +1,8 @@
 // Sagas on simulated nodes, in virtual time. A saga stores each run under `saga/NAME/run/ID`, and
 // the lease of an unfinished run under `saga/NAME/open/ID`.
+//
+// `saga.run(id, input)` executes one run. `saga.resume()` keeps taking over runs whose lease has
+// expired. A run makes one commit to create its record, and one for each step.
 
 import { describe, expect, test, vi } from 'vitest';
 import { json, SagaAbort, type Kv, type SagaContext, type SagaStep } from '../../../src/index.js';
@@ -11,24 +14,33 @@ import { callLike } from '../../sim/defects/wrap.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { Gate, pauseAndLoseResponse } from './interference.js';
 
-function scene(
+/** The point for `clientKilledAt` at which a run is stored, but none of its steps has begun. */
+const AFTER_RUN_IS_CREATED = 1;
+/** Longer than a saga's default lease of 10 s. */
+const LONG_ENOUGH_TO_TAKE_OVER_MS = 16_000;
+
+/** Returns a test body that runs `play` on a new cluster of `nodes` nodes. */
+function onCluster(
   play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 1,
 ): () => Promise<void> {
   return () => withSimCluster(nodes, {}, async (sim) => play(await sim.connect(), sim));
 }
 
-/** A client that is killed at a point: 0 is before its first commit, 1 after it, and so on. */
+/**
+ * A client that is killed at a point: 0 is before its first commit, 1 after it, 2 before its second
+ * commit, and so on. By default, it is never killed.
+ */
 async function clientKilledAt(sim: SimCluster, point = Infinity) {
   let passed = 0;
-  const unlessDead = (goOn: () => void): void =>
-    passed++ === point ? client.process.kill(false) : goOn();
+  const passPoint = (goOn: () => void): void =>
+    passed++ === point ? client.process.kill(/* lostInFlight */ false) : goOn();
   const client: Client = await startClient(sim, `m${point}`, (call, link) => {
     if (call.kind !== 'commit') link.send(call);
     else
-      unlessDead(() =>
+      passPoint(() =>
         link.send(
-          callLike(call, { onResponse: (answer) => unlessDead(() => call.onResponse(answer)) }),
+          callLike(call, { onResponse: (answer) => passPoint(() => call.onResponse(answer)) }),
         ),
       );
   });
@@ -55,12 +67,15 @@ const COUNT: SagaStep<unknown, string> = {
   undo: ({ tx }) => tx.update('count', (count = '') => `${count}-`),
 };
 
+// The saga `hotel` reserves a room for each night under `free/`, pays the bank, books a flight, and
+// counts the trip under `trips/`. A full airline refuses, so the run is undone. `commits` is the
+// number of commits of a whole run.
 describe('a hotel booking whose process is killed before or after any of its commits', () => {
   test.each([
     { end: 'done once', isFull: false, commits: 5 },
     { end: 'undone', isFull: true, commits: 6 },
   ])('is $end by another process', ({ isFull, commits }) =>
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       await kv.putMany([
         ['free/mon', '20'],
         ['free/tue', '20'],
@@ -73,7 +88,7 @@ describe('a hotel booking whose process is killed before or after any of its com
         await sim.until(() => !dying.process.alive);
       }
       const resuming = hotel(kv, bank, airline).resume();
-      await sim.sleep(16_000);
+      await sim.sleep(LONG_ENOUGH_TO_TAKE_OVER_MS);
       await resuming.stop();
       // The first client died before its run existed.
       const trips = isFull ? 0 : 2 * commits - 1;
@@ -90,15 +105,15 @@ describe('a hotel booking whose process is killed before or after any of its com
         airline.booked.size,
         Number((await kv.get('trips/ada')) ?? 0),
       ]).toEqual([trips, trips, trips]);
-    }, 3)(),
+    }, /* nodes */ 3)(),
   );
 });
 
 describe('a saga', () => {
   test(
     'lets a step stop, and await, the resume call that is running it',
-    scene(async (kv, sim) => {
-      const dying = await clientKilledAt(sim, 1);
+    onCluster(async (kv, sim) => {
+      const dying = await clientKilledAt(sim, AFTER_RUN_IS_CREATED);
       void dying.kv.saga('s', [{ name: 'a', run() {} }], { leaseMs: 500 }).run('1', 0);
       let hasStopped = false;
       const run = async (): Promise<void> => {
@@ -113,7 +128,7 @@ describe('a saga', () => {
 
   test(
     'fails a step whose update is asynchronous, and leaves no rejection unhandled',
-    scene(async (kv) => {
+    onCluster(async (kv) => {
       const update = (() => Promise.reject(new SagaAbort('sold out'))) as never;
       const saga = kv.saga('s', [{ name: 'a', run: ({ tx }) => tx.update('k', update) }], {
         retries: 0,
@@ -128,7 +143,7 @@ describe('a saga', () => {
 
   test(
     'refunds a payment that was made although its step failed',
-    scene(async (kv) => {
+    onCluster(async (kv) => {
       await kv.put('free/mon', '1');
       const bank = partner();
       const book = (id: string) =>
@@ -144,7 +159,7 @@ describe('a saga', () => {
 
   test(
     "tells each undo the run's id and whether its own step has failed, and shows the progress in its status",
-    scene(async (kv) => {
+    onCluster(async (kv) => {
       const seen: unknown[] = [];
       const undo = async ({ runId, failed }: SagaContext<unknown, string>): Promise<unknown> =>
         seen.push([runId, failed, await saga.status(runId)]);
@@ -167,9 +182,10 @@ describe('a saga', () => {
   );
 
   test.each([100, 200])(
+    // Each step takes 700 ms, so it outlasts the lease of 500 ms unless the lease is renewed.
     'commits each step at the first try and keeps its lease, over a network with a delay of %i ms',
     (delayMs) =>
-      scene(async (_, sim) => {
+      onCluster(async (_, sim) => {
         let commits = 0;
         const { network, nodes, shape } = sim.world;
         for (const { host } of nodes) {
@@ -190,22 +206,23 @@ describe('a saga', () => {
         const onError = vi.fn();
         kv.saga('s', steps, { leaseMs }).resume();
         await far.kv.saga('s', steps, { leaseMs, onError }).run('1', 0);
+        // Four commits: one creates the run, and one follows each step.
         expect([commits, run.mock.calls.length, await kv.get('count'), onError.mock.calls]).toEqual(
           [4, 3, '+++', []],
         );
-      }, 3)(),
+      }, /* nodes */ 3)(),
   );
 
   test.each(['{', 'null', '{"done":[null]}'])(
-    'resumes the other runs if the record of one run and the lease of another are replaced by %s',
+    'with %s in place of one lease and one run record reports both, and resumes all runs whose record is intact',
     (junk) =>
-      scene(async (kv, sim) => {
+      onCluster(async (kv, sim) => {
         for (const id of ['1', '2', '3']) {
-          const dying = await clientKilledAt(sim, 1);
+          const dying = await clientKilledAt(sim, AFTER_RUN_IS_CREATED);
           void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run(id, 0);
           await sim.until(() => !dying.process.alive);
         }
-        const log = (await kv.get('saga/s/run/2')) as string;
+        const intactRecord = (await kv.get('saga/s/run/2')) as string;
         await kv.putMany([
           ['saga/s/open/1', junk],
           ['saga/s/run/2', junk],
@@ -217,20 +234,21 @@ describe('a saga', () => {
         });
         saga.resume();
         await sim.sleep(3_000);
+        // The runs 1 and 3 are done. Only run 2, whose own record is junk, cannot continue.
         expect(await kv.get('count')).toBe('++');
         expect(errors).toEqual([
           expect.stringContaining('saga/s/open/1'),
           expect.stringContaining('saga/s/run/2'),
         ]);
         await expect(saga.run('2', 0)).rejects.toThrow('saga/s/run/2');
-        await kv.put('saga/s/run/2', log);
+        await kv.put('saga/s/run/2', intactRecord);
         expect(await saga.run('2', 0)).toMatchObject({ state: 'done' });
       })(),
   );
 
   test(
-    'commits the job, the event and the keys of other types of a step once',
-    scene(async (kv) => {
+    "commits a retried step's job, stream event and key in another namespace only once",
+    onCluster(async (kv) => {
       const [mails, events] = [kv.queue<string>('mail'), kv.stream<string>('log')];
       const stock = kv.namespace('stock/').withCodec(json<number>());
       let tries = 0;
@@ -249,7 +267,7 @@ describe('a saga', () => {
 
   test(
     'counts a step as done even if its result cannot be stored as JSON',
-    scene(async (kv) => {
+    onCluster(async (kv) => {
       const response = { request: {} };
       response.request = { response };
       const [run, onError] = [vi.fn(() => response), vi.fn()];
@@ -260,20 +278,21 @@ describe('a saga', () => {
   );
 
   test(
-    'repeats a step, under the same id with its namespace, if its lease is deleted by hand',
-    scene(async (all) => {
+    'repeats a step, under the same step id, if its lease is deleted by hand',
+    onCluster(async (all) => {
       const kv = all.namespace('tenant/');
       const ids: string[] = [];
       const run = async ({ id }: { id: string }) =>
         ids.push(id) === 1 && kv.delete('saga/s/open/1');
       expect(await kv.saga('s', [{ name: 'a', run }]).run('1', 0)).toMatchObject({ state: 'done' });
+      // A step's id is NAMESPACE/SAGA/RUN/STEP.
       expect(ids).toEqual(['tenant/s/1/a', 'tenant/s/1/a']);
     }),
   );
 
   test(
     'that is run twice under one id does its steps once, however long they take',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const run = vi.fn(() => sim.sleep(3_000).then(() => 7));
       const saga = kv.saga('s', [COUNT, { name: 'slow', run }], { leaseMs: 500 });
       const ends = [
@@ -287,8 +306,9 @@ describe('a saga', () => {
 
   test(
     'tries a step six times, and then undoes the earlier steps in reverse, retrying each undo until it succeeds',
-    scene(async (kv) => {
+    onCluster(async (kv) => {
       const calls: string[] = [];
+      // Returns a function that fails its first `failures` calls. Capital letters name the undos.
       const step = (name: string, failures: number) => () => {
         calls.push(name);
         if (calls.filter((one) => one === name).length <= failures) throw new Error('closed');
@@ -309,7 +329,7 @@ describe('a saga', () => {
 
   test(
     'changes nothing from a process that was paused and has lost the run',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const paused = await clientKilledAt(sim);
       const gate = new Gate();
       const steps: SagaStep<unknown, string>[] = [
@@ -327,10 +347,10 @@ describe('a saga', () => {
 
   test(
     'applies a step once even if the response to its commit is lost',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const onError = vi.fn();
       const run = (context: SagaContext<unknown, string>): unknown => {
-        // The SDK does not retry after this code.
+        // The next commit takes effect, but the client gets an error that the SDK does not retry.
         const gate = pauseAndLoseResponse('REFUSED');
         void sim.until(() => gate.isReached).then(() => gate.open());
         return COUNT.run(context);
@@ -344,12 +364,16 @@ describe('a saga', () => {
   test.each(['starter', 'resumer'])(
     'is resumed although its %s connected before the cluster had an identity',
     (who) =>
-      scene(async (kv, sim) => {
+      onCluster(async (kv, sim) => {
+        // The starter begins the run and dies, and the resumer finishes the run.
         const unknown = vi.spyOn(ClusterIdentity.prototype, 'id', 'get').mockReturnValue('');
-        const early = await clientKilledAt(sim, who === 'starter' ? 1 : Infinity);
+        const early = await clientKilledAt(
+          sim,
+          who === 'starter' ? AFTER_RUN_IS_CREATED : Infinity,
+        );
         unknown.mockRestore();
         expect(early.kv.cluster().identity).toBe('');
-        const dying = who === 'starter' ? early : await clientKilledAt(sim, 1);
+        const dying = who === 'starter' ? early : await clientKilledAt(sim, AFTER_RUN_IS_CREATED);
         void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
         await sim.until(() => !dying.process.alive);
         (who === 'starter' ? kv : early.kv).saga('s', [COUNT], { leaseMs: 200 }).resume();
@@ -360,10 +384,11 @@ describe('a saga', () => {
 
   test(
     'does not resume a run that was restored from another cluster',
-    scene(async (kv, sim) => {
-      const dying = await clientKilledAt(sim, 1);
+    onCluster(async (kv, sim) => {
+      const dying = await clientKilledAt(sim, AFTER_RUN_IS_CREATED);
       void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
       await sim.until(() => !dying.process.alive);
+      // Change the cluster identity in the lease. `resume` then skips the run, but `run` does not.
       await kv.put(
         'saga/s/open/1',
         (await kv.get('saga/s/open/1'))?.replace('"cluster":"', '$&other') ?? '',

@@ -1,6 +1,11 @@
 // Replicas settle the transactions that their coordinators have abandoned, but must not abort a
 // transaction that is merely slow. The tests pause a commit through intents at a gate
 // (interference.ts), in virtual time.
+//
+// `withSimCluster(n, ...)` runs n simulated nodes in virtual time. `sim.until` waits for a
+// condition, and returns how many ms that took. `around(Class, 'method', f)` replaces a method
+// until the test ends, and passes `f` the original method, the arguments and the instance.
+// `pauseWhenHalfApplied` pauses when only the first key has its new value.
 
 import { expect, test } from 'vitest';
 import { TransactionCoordinator } from '../../../src/coordinator/transactions/transaction-coordinator.js';
@@ -16,8 +21,12 @@ import {
   type Gate,
 } from './interference.js';
 
+/** Allows for two of the checks that replicas make about once a second. */
+const SETTLED_SOON_MS = 2_500;
+
 /** Starts a commit of two keys, and returns when it waits at the gate. */
 async function commitUntil(sim: SimCluster, gate: Gate, timeoutMs = 30_000) {
+  // The gate pauses only one attempt, so a hedged attempt would finish the transaction.
   withoutHedging();
   const kv = await sim.connect();
   const caller = new AbortController();
@@ -33,9 +42,9 @@ async function commitUntil(sim: SimCluster, gate: Gate, timeoutMs = 30_000) {
   return { kv, result, caller, coordinator: coordinator as SimNode };
 }
 
-/** The virtual time until no node except `gone` has an intent or a decision. */
-function timeToSettle(sim: SimCluster, gone?: SimNode): Promise<number> {
-  const others = sim.world.nodes.filter((one) => one !== gone);
+/** The virtual time until no node except `failedNode` has an intent or a decision. */
+function timeToSettle(sim: SimCluster, failedNode?: SimNode): Promise<number> {
+  const others = sim.world.nodes.filter((one) => one !== failedNode);
   const isSettled = () => others.every(({ node }) => node?.replica.openRecords.size === 0);
   expect(isSettled()).toBe(false);
   return sim.until(isSettled);
@@ -58,9 +67,10 @@ test.each([
 );
 
 test.each([
-  // Replicas check about once a second. They wait another 2 s for the report of a frozen member.
-  ['crashes', 1_500, (node: SimNode) => node.crash(false)],
-  ['restarts', 1_500, (node: SimNode) => (node.crash(false), node.start())],
+  // About once a second, replicas ask the coordinator whether the commit still runs. They wait
+  // another 2 s for the response of a frozen coordinator.
+  ['crashes', 1_500, (node: SimNode) => node.crash(/* powerLoss */ false)],
+  ['restarts', 1_500, (node: SimNode) => (node.crash(/* powerLoss */ false), node.start())],
   ['freezes', 3_500, (node: SimNode) => node.pause()],
 ])('a slow transaction whose coordinator %s is settled within %i ms', (_, withinMs, fail) =>
   withSimCluster(6, {}, async (sim) => {
@@ -76,16 +86,16 @@ test.each([
 
 test('a transaction that hangs on a live coordinator is settled after its deadline', () =>
   withSimCluster(3, {}, async (sim) => {
-    const { result } = await commitUntil(sim, pauseBeforeDecision(), 5_000);
+    const { result } = await commitUntil(sim, pauseBeforeDecision(), /* timeoutMs */ 5_000);
     expect(await result).toMatchObject({ code: 'TIMED_OUT' });
-    expect(await timeToSettle(sim)).toBeLessThan(2_500);
+    expect(await timeToSettle(sim)).toBeLessThan(SETTLED_SOON_MS);
   }));
 
-test("a running transaction is settled anyway if its coordinator's release cannot report running commits", () =>
+test('a running transaction is settled anyway if its coordinator is too old to say which commits still run', () =>
   withSimCluster(3, {}, async (sim) => {
     around(RpcDispatcher, 'dispatch', async (ask, given) =>
       given[0] === 'running-commits' ? refused('NOT_SUPPORTED', 'unknown request') : ask(...given),
     );
     await commitUntil(sim, pauseBeforeDecision());
-    expect(await timeToSettle(sim)).toBeLessThan(2_500);
+    expect(await timeToSettle(sim)).toBeLessThan(SETTLED_SOON_MS);
   }));

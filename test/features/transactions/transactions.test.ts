@@ -1,5 +1,14 @@
 // Transactions as a user of the SDK sees them, on simulated nodes and in virtual time. Some tests
 // pause a commit at a gate (interference.ts), to stand for a coordinator that is slow or dead.
+//
+// `pauseWhenHalfApplied` pauses a commit when only its first key has the new value.
+// `around(Class, 'method', f)` replaces a method until the test ends, and passes `f` the original
+// method, the arguments and the instance. `openRecordsOf` lists the stages, intents and decisions
+// that remain on the disks. `sim.until` waits for a condition, and returns how many ms that took.
+//
+// `kv.outcome` says what became of a request: `applied`, `lost` (its check failed), `never` (it has
+// not taken effect and never will) or `forgotten` (its decision is no longer stored). An error's
+// `outcome` is `none` if the request had no effect, and `unknown` if it may have had one.
 
 import { describe, expect, test } from 'vitest';
 import { jsonCodec } from '../../../src/client/api/codecs/codec.js';
@@ -24,7 +33,7 @@ import { openRecordsOf } from './transfers.js';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 
 /** Returns a test body that runs `play` on a new cluster, whose tombstone GC takes about 2 s. */
-function scene(
+function onCluster(
   play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 3,
 ): () => Promise<void> {
@@ -37,6 +46,7 @@ function scene(
  * error.
  */
 async function abandonCommit(kv: Kv<string>, gate: Gate): Promise<KvError> {
+  // After the timeout, the SDK would ask for the outcome, and that would settle the transaction.
   withoutNextOutcomeQuery();
   const error = await kv
     .transaction()
@@ -61,9 +71,10 @@ function recordPreparedKeys(): string[] {
 describe('a transaction', () => {
   test(
     'over large values is not aborted for being slow',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const keys = ['a', 'b', 'c', 'd', 'e', 'f'];
       await kv.putMany(keys.map((key) => [key, 'x'.repeat(2 ** 20)]));
+      // Placing each intent takes 3 s.
       around(
         IntentCommits,
         'placeIntent',
@@ -71,17 +82,17 @@ describe('a transaction', () => {
       );
       const transaction = keys.reduce((all, key) => all.delete(key), kv.transaction());
       expect(await transaction.commit()).toMatchObject({ committed: true });
-    }, 1),
+    }, /* nodes */ 1),
   );
 
   test(
-    'that fails reports the timeout of the whole call, and does not advise a lower consistency level',
-    scene(async (kv, sim) => {
+    'that fails names the timeout of the whole call, or says that it needs a majority',
+    onCluster(async (kv, sim) => {
       pauseBeforeDecision();
       await expect(kv.atomic(['a', 'b'], () => ['1', '2'], { timeoutMs: 100 })).rejects.toThrow(
         'within 100 ms',
       );
-      for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
+      for (const id of ['n2', 'n3']) sim.machine(id).crash(/* powerLoss */ false);
       await sim.sleep(1_000);
       await expect(kv.transaction().put('c', '').commit()).rejects.toMatchObject({
         code: 'NO_QUORUM',
@@ -92,19 +103,20 @@ describe('a transaction', () => {
 
   test(
     'waits for a new cluster to finalize',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const { features } = sim.node('n1').replica;
-      const own = { ...features.report, final: [] as string[] };
-      Object.defineProperty(features, 'report', { value: own });
+      // `final` lists the features that are finalized. At first, the node reports none.
+      const report = { ...features.report, final: [] as string[] };
+      Object.defineProperty(features, 'report', { value: report });
       const committing = kv.transaction().put('a', '1').commit();
       await sim.sleep(100);
-      own.final.push('transactions');
+      report.final.push('transactions');
       expect(await committing).toMatchObject({ committed: true });
-    }, 1),
+    }, /* nodes */ 1),
   );
 
   test.each([1, 3, 5])('changes all its keys under one version, on %i nodes', (nodes) =>
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       await kv.putMany([
         ['stock', '5'],
         ['cart', 'full'],
@@ -134,7 +146,7 @@ describe('a transaction', () => {
 
   test(
     'whose check fails changes nothing, and says what it found',
-    scene(async (all, sim) => {
+    onCluster(async (all, sim) => {
       const kv = all.namespace('shop/');
       await kv.put('stock', '0');
       const result = await kv
@@ -149,23 +161,31 @@ describe('a transaction', () => {
     }),
   );
 
-  test.each([0, 500])('prepares each key once, and its decision never, if it takes %i ms', (ms) =>
-    scene(async (kv, sim) => {
-      withoutHedging();
-      const [prepared, gate] = [recordPreparedKeys(), pauseBeforeDecision()];
-      const committing = kv.transaction().put('a', '1').put('b', '1').check('c', 'absent').commit();
-      await sim.until(() => gate.isReached);
-      await sim.sleep(ms);
-      gate.open();
-      await committing;
-      await sim.until(() => openRecordsOf(sim.world).length === 0);
-      expect(prepared).toEqual(['a', 'b', 'c']);
-    })(),
+  test.each([0, 500])(
+    'runs one Paxos prepare for each key and none for its decision, even if it pauses for %i ms',
+    (ms) =>
+      onCluster(async (kv, sim) => {
+        // A hedged attempt would prepare the keys again.
+        withoutHedging();
+        const [prepared, gate] = [recordPreparedKeys(), pauseBeforeDecision()];
+        const committing = kv
+          .transaction()
+          .put('a', '1')
+          .put('b', '1')
+          .check('c', 'absent')
+          .commit();
+        await sim.until(() => gate.isReached);
+        await sim.sleep(ms);
+        gate.open();
+        await committing;
+        await sim.until(() => openRecordsOf(sim.world).length === 0);
+        expect(prepared).toEqual(['a', 'b', 'c']);
+      })(),
   );
 
   test(
     'has its decision deleted later in a batch, which a stopping node waits for',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const deletedAtMs: number[] = [];
       around(
         IntentCommits,
@@ -175,14 +195,15 @@ describe('a transaction', () => {
       for (const key of ['a', 'b']) await kv.transaction().put(key, '').commit();
       expect(deletedAtMs).toEqual([]);
       await sim.node('n1').coordinator.drain(1_000);
+      // Both decisions were deleted at the same time.
       expect(deletedAtMs).toEqual([deletedAtMs[0], deletedAtMs[0]]);
       expect(openRecordsOf(sim.world)).toEqual([]);
-    }, 1),
+    }, /* nodes */ 1),
   );
 
   test(
     'is not preempted by a write that waits for it on the same node',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const [prepared, gate] = [recordPreparedKeys(), pauseBeforeDecision()];
       const committing = kv.transaction().put('a', 'first').commit();
       await sim.until(() => gate.isReached);
@@ -193,12 +214,12 @@ describe('a transaction', () => {
       expect(await committing).toMatchObject({ committed: true });
       await putting;
       expect(await contentsOf(kv)).toEqual({ a: 'second' });
-    }, 1),
+    }, /* nodes */ 1),
   );
 
   test(
-    'that is out of bounds is refused with an error that names the bound',
-    scene(async (kv) => {
+    'that is too large or malformed is refused with an error that says why',
+    onCluster(async (kv) => {
       const large = 'x'.repeat(600_000);
       const withPuts = (count: number) =>
         Array.from({ length: count }).reduce<Transaction<string>>(
@@ -216,13 +237,14 @@ describe('a transaction', () => {
       await expect(kv.snapshot(['a', 'a'])).rejects.toThrow('different');
       expect(await contentsOf(kv)).toEqual({});
       expect(await withPuts(32).commit()).toMatchObject({ committed: true });
-    }, 1),
+    }, /* nodes */ 1),
   );
 
   test(
     'is refused until the upgrade is finalized',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const { features } = sim.node('n1').replica;
+      // Imitate an upgraded cluster, not a new one, in which no feature is finalized yet.
       Object.defineProperty(features, 'isNew', { value: false });
       Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
       await expect(kv.transaction().put('a', '1').commit()).rejects.toMatchObject({
@@ -230,12 +252,13 @@ describe('a transaction', () => {
         outcome: 'none',
         message: expect.stringContaining('kvctl cluster finalize') as string,
       });
-    }, 1),
+    }, /* nodes */ 1),
   );
 
   test(
     'commits although wrong clocks have left the horizons an hour ahead',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
+      // An encoded version, whose first 6 bytes are its time in ms: one hour from now.
       const ahead = Buffer.alloc(16);
       ahead.writeUIntBE(sim.wallMs + 3_600_000, 0, 6);
       const { horizons } = sim.node('n1').replica;
@@ -247,14 +270,14 @@ describe('a transaction', () => {
       await kv.transaction().put('a', '1').put('b', '1').commit();
       await kv.put('b', '2');
       expect(await contentsOf(kv)).toEqual({ a: '1', b: '2' });
-    }, 1),
+    }, /* nodes */ 1),
   );
 });
 
 describe('if a coordinator dies before the decision', () => {
   test(
     'reads get the old values at once, and a write waits less than 300 ms',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       await kv.put('a', 'old');
       const { outcome, requestId = '' } = await abandonCommit(kv, pauseBeforeDecision());
       const beganMs = sim.wallMs;
@@ -273,7 +296,7 @@ describe('if a coordinator dies before the decision', () => {
 
   test(
     'a watch shows nothing of the transaction',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       await kv.put('a', 'old');
       const seen: string[] = [];
       const watching = (async () => {
@@ -293,7 +316,7 @@ describe('if a coordinator dies before the decision', () => {
 
   test(
     'the transaction aborts if a value that it has checked expires',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const { version } = await kv.put('a', 'old', { ttlMs: 100 });
       const gate = pauseBeforeDecision();
       const committing = kv.transaction().check('a', version).put('b', 'new').commit();
@@ -309,12 +332,12 @@ describe('if a coordinator dies after the decision', () => {
   test.each(['keep running', 'lose power', 'are restarted'])(
     'the replicas finish the commit if all nodes %s',
     (fate) =>
-      scene(async (kv, sim) => {
+      onCluster(async (kv, sim) => {
         const { nodes } = sim.world;
         await abandonCommit(kv, pauseWhenHalfApplied());
         for (const node of nodes) {
-          if (fate === 'lose power') node.crash(true);
-          if (fate === 'are restarted') node.stop(100);
+          if (fate === 'lose power') node.crash(/* powerLoss */ true);
+          if (fate === 'are restarted') node.stop(/* graceMs */ 100);
           node.start();
         }
         expect(await sim.until(() => openRecordsOf(sim.world).length === 0)).toBeLessThan(3_000);
@@ -324,7 +347,8 @@ describe('if a coordinator dies after the decision', () => {
 
   test(
     'tombstone GC does not drop the intent on a key that was absent',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
+      // Replicas must not settle the transaction before tombstone GC has had its chance.
       withoutSettling();
       const { requestId = '' } = await abandonCommit(kv, pauseWhenHalfApplied());
       await sim.sleep(5_000);
@@ -337,7 +361,7 @@ describe('if a coordinator dies after the decision', () => {
 describe('atomic over several keys', () => {
   test(
     'keeps the sum while 16 clients transfer between 4 keys, and starves none',
-    scene(async (kv, sim) => {
+    onCluster(async (kv, sim) => {
       const keys = ['a', 'b', 'c', 'd'];
       const clients = await Promise.all(Array.from({ length: 16 }, () => sim.connect()));
       const transfers = clients.map(async (client, at) => {
@@ -363,7 +387,7 @@ describe('atomic over several keys', () => {
 
   test(
     'writes an object that was changed in place, and only checks one that was not',
-    scene(async (text) => {
+    onCluster(async (text) => {
       const kv = text.withCodec(jsonCodec);
       const { expiresAtMs } = await kv.put('a', [], { ttlMs: 9_000 });
       const { version } = await kv.put('b', []);
@@ -375,13 +399,13 @@ describe('atomic over several keys', () => {
         { version },
       ]);
       expect(await kv.atomic(['a', 'b'], (same) => same)).toMatchObject({ changed: false });
-    }, 1),
+    }, /* nodes */ 1),
   );
 });
 
 test(
   'kv.snapshot finishes although a key changes between any two of its reads',
-  scene(async (kv) => {
+  onCluster(async (kv) => {
     let readings = 0;
     around(ReadOperation, 'start', (start, _, { key }) => {
       if (Buffer.from(key).toString() === 'hot') void kv.put('hot', `${++readings}`).then(start);
@@ -393,8 +417,8 @@ test(
 );
 
 test(
-  'a put gets through while one transaction after another takes its key',
-  scene(async (kv, sim) => {
+  'a put takes at most a second while one transaction after another locks its key',
+  onCluster(async (kv, sim) => {
     const busy = new AbortController();
     const loops = Array.from({ length: 8 }, async (_, i) => {
       while (!busy.signal.aborted) await kv.transaction().put(`k${i}`, '').put('hot', '').commit();

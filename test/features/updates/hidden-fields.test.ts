@@ -5,6 +5,12 @@
 //
 // In the large tables, each row has a name, the schema, the stored value, the update, and the
 // expected stored value or error.
+//
+// A _hidden field_ is stored, but omitted by the schema. A _spread copy_ is `{ ...object }`: the
+// SDK recognizes it by a tracking symbol, which only objects with hidden fields carry. A _clone_
+// has no such symbol. An object has _moved_ if the update writes it elsewhere and removes the
+// original. Then its hidden fields follow it. With `strict`, an update that may lose data fails
+// instead of warning.
 
 import { inspect } from 'node:util';
 import * as v from 'valibot';
@@ -31,10 +37,12 @@ const list = v.array(named);
 const lists = v.record(v.string(), list);
 const roles = v.record(v.string(), named);
 const byName = (items: Loose[]) => items.toSorted((a, b) => a.name.localeCompare(b.name));
+// Reads a version 1 item, whose price is in whole units, as version 2, whose price is in cents.
 const upgraded = transformed(
   v.object({ v: v.optional(v.number(), 1), price: v.number() }),
   (old) => (old.v === 1 ? { v: 2, price: old.price * 100 } : old),
 );
+// Computes the field `total` on every read.
 const totaled = transformed(v.object({ n: v.number() }), ({ n }) => ({ n, total: 5 * n }));
 const ANN = { id: 1, name: 'Ann', hash: 'a' };
 const VISIBLE = { id: 1, name: 'Ann' };
@@ -53,6 +61,7 @@ async function prepare(values: Record<string, unknown>, codec: Codec<Loose>, bas
   return { kv: raw.withCodec(codec), stored: (...keys: string[]) => raw.getMany(keys) };
 }
 
+// Changes every second item of an array of version 1 items, and counts the calls of the schema.
 const countDecodesOfUpgrade = async (length: number): Promise<number> => {
   let decodes = 0;
   const codec = json(transformed(v.array(upgraded), (items) => (decodes++, items)));
@@ -421,11 +430,12 @@ describe('within one value', () => {
   test('a copy keeps its converted field although another item has the same generated id', () => {
     using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
     const codec = json(v.array(transformed(named, (item) => ({ id: item.name.length, ...item }))));
+    // `updateTexts` runs an update on stored JSON texts, without a cluster.
     const { texts } = updateTexts(
       ['[{"name":"a","price":150}]'],
       codec,
       ([a]) => [[Object.assign(a, { name: 'bb' }), { ...a, id: 2 }]],
-      false,
+      /* strict */ false,
     );
     expect(texts).toEqual([JSON.stringify([1, 2].map((id) => ({ id, name: 'bb', price: 150 })))]);
   });
@@ -463,6 +473,7 @@ type Step = (tx: TransactionContext<Loose>, user: Loose) => unknown;
 const ERASED = { id: 1, name: '[erased]' };
 const copyToOther: Step = (tx, user) => tx.put('other', { ...user });
 const deleteUser: Step = (tx) => tx.delete('user');
+/** Reads a key, and writes a spread copy back. */
 const rewrite =
   (key: string): Step =>
   async (tx) =>
@@ -480,6 +491,7 @@ describe('between the keys of a transaction', () => {
     return stored('user', 'other');
   }
 
+  // Each row has a name, the steps, and the expected values of `user` and `other`.
   test.each<[string, Step[], unknown[]]>([
     [
       'a new object gets no hidden field',
@@ -608,6 +620,7 @@ test('an object gets no tracking symbol if it has only gained a default', async 
 
 test('a callback can return a deeply nested result', async () => {
   const { kv } = await prepare({ k: A }, json(named));
+  // So deep that a recursive search for tracking symbols would overflow the stack.
   const chain = upTo(20_000).reduce<object>((next) => ({ next }), {});
   expect((await kv.transaction((tx) => tx.get('k').then(() => chain))) === chain).toBe(true);
 });

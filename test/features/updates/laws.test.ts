@@ -1,5 +1,8 @@
 // Property tests of the rules in src/client/docs/updates.md. Each stores two keys with two arrays
 // each, and updates them with random edits that move, copy, change and remove items.
+//
+// `updateTexts(texts, codec, update)` runs an update on stored JSON texts, without a cluster. It
+// returns the new `texts`, and the `values` that the caller would get.
 
 import fc from 'fast-check';
 import * as v from 'valibot';
@@ -18,6 +21,10 @@ const OPTIONS = { seed: 80, numRuns: 500 };
 const items = fc.record({ id: fc.nat(2), n: fc.nat(1) }, { requiredKeys: ['n'] });
 /** The arrays `a` and `b` of two keys. */
 const fourArrays = fc.array(fc.array(items, { maxLength: 3 }), { minLength: 4, maxLength: 4 });
+/**
+ * An edit takes the item at `index` of the array `from`, and may remove it there. Unless `to` is
+ * null, it appends the item or a copy, with `change` applied, to the array `to`.
+ */
 const edits = fc.array(
   fc.record({
     from: fc.nat(3),
@@ -78,7 +85,12 @@ test("an update stores the callback's result, and a hidden field stays with its 
         places = applyEdits(returned, changes);
         return values;
       };
-      const { texts } = updateTexts(toTexts(stored), codecOf(v.object(FIELDS)), update, false);
+      const { texts } = updateTexts(
+        toTexts(stored),
+        codecOf(v.object(FIELDS)),
+        update,
+        /* strict */ false,
+      );
 
       const after = toArrays(texts.map((text) => JSON.parse(text as string)));
       expect(after.map((array) => array.map(withoutHidden))).toEqual(returned);
@@ -90,6 +102,8 @@ test("an update stores the callback's result, and a hidden field stays with its 
           if (hidden === undefined) continue;
           const [oldArray, position] = hidden.split('.').map(Number);
           const old = before[oldArray]![position]!;
+          // A hidden field may stay in its array, on its own object or on one that looks the same.
+          // It may go to another array only with its own object, which must have left the old one.
           const isRecognized = id === old.id && (id !== undefined || n === old.n);
           const hasLeftOldArray =
             returned[oldArray]!.every((item) => places.get(item) !== hidden) &&
@@ -135,7 +149,7 @@ test('the next get reads what the callback returned, despite defaults, conversio
         applyEdits(toArrays(values), withoutClones),
         (returned = values)
       );
-      const { texts, values } = updateTexts(toTexts(stored), codec, update, false);
+      const { texts, values } = updateTexts(toTexts(stored), codec, update, /* strict */ false);
       expect(texts.map((text) => codec.decode(Buffer.from(text as string)))).toStrictEqual(values);
       expect(values).toStrictEqual(returned);
     }),
@@ -176,9 +190,10 @@ test('computed fields never make an update fail, and its result is what the next
           if (!places.get(item) && 'id' in item) delete item.total;
         return values;
       };
-      const { texts, values } = updateTexts(toTexts(stored), codec, update, false);
+      const { texts, values } = updateTexts(toTexts(stored), codec, update, /* strict */ false);
 
       const decoded = texts.map((text) => codec.decode(Buffer.from(text as string)));
+      // `age` differs on every read, so it cannot be compared.
       for (const item of toArrays([...decoded, ...values]).flat()) delete item.age;
       expect(values).toEqual(decoded);
       for (const { price } of toArrays(texts.map((text) => JSON.parse(text as string))).flat())
@@ -199,6 +214,7 @@ test('only an object that itself has hidden fields gets a tracking symbol', () =
   );
   fc.assert(
     fc.property(arrays, fc.boolean(), (stored, hasSchema) => {
+      // The stored form `1.0` differs from the decoded 1, but is not a hidden field.
       const texts = toTexts(stored).map((text) => text.replaceAll('"n":1', '"n":1.0'));
       updateTexts(texts, hasSchema ? codec : json(), (...values) => {
         expect([...values, ...toArrays(values)].filter(hasTracker)).toEqual([]);
@@ -213,6 +229,7 @@ test('only an object that itself has hidden fields gets a tracking symbol', () =
 });
 
 test('a large integer keeps its digits, and copying it fails if another integer rounds to the same', () => {
+  // Integers so large that JavaScript rounds neighboring ones to the same number.
   const integers = fc
     .tuple(fc.constantFrom(2n ** 53n, -(2n ** 63n), 10n ** 22n), fc.bigInt(0n, 4n))
     .map(([base, offset]) => String(base + offset));

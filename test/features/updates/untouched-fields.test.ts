@@ -1,5 +1,7 @@
 // A property test of updates through a schema. It makes the same random edits to a decoded record
 // and to its stored form, and the two must end up equal.
+//
+// `updateTexts` runs an update on stored JSON texts, without a cluster, and returns the new texts.
 
 import fc from 'fast-check';
 import * as v from 'valibot';
@@ -38,6 +40,9 @@ const storedRecords = (depth: number): fc.Arbitrary<Stored> =>
     { requiredKeys: ['id', 'count', 'price', 'email', 'items'], noNullPrototype: true },
   );
 
+/**
+ * What the schema does: omit unknown fields, convert `price` and `email`, give `theme` a default.
+ */
 const features = fc.record({
   strips: fc.boolean(),
   converts: fc.boolean(),
@@ -87,6 +92,7 @@ const CHANGES = {
 
 const edits = fc.array(
   fc.record({
+    // The indexes in `items` that lead to the nested record to change.
     path: fc.array(fc.nat(3), { maxLength: 2 }),
     change: fc.constantFrom(...Object.values(CHANGES)),
     /** Whether the edit copies the records on its path, instead of changing them in place. */
@@ -105,19 +111,25 @@ function apply(given: Stored, { path: [step, ...path], change, copies }: Edit): 
   return record;
 }
 
+// These two convert the 64-bit ids between strings in a record and bare numbers in its JSON text.
 const toText = (record: Stored, indent: number) =>
   JSON.stringify(record, undefined, indent).replaceAll(/("id": ?)"(\d{16,})"/g, '$1$2');
 const fromText = (text: string): unknown =>
   JSON.parse(text.replaceAll(/("id": ?)(\d{16,})/g, '$1"$2"'));
 
 test('an update stores what the same changes would make of the stored record', () => {
-  // Removing one item and adding another is reported as a replacement.
+  // Removing one item and adding another looks like a replacement, so the SDK warns of lost fields.
   using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
   fc.assert(
     fc.property(storedRecords(2), fc.nat(1), features, edits, (stored, indent, chosen, changes) => {
       const text = toText(stored, indent);
       const update = (value: Stored) => [changes.reduce(apply, value)];
-      const [written] = updateTexts([text], json(schemaWith(chosen)), update, false).texts;
+      const [written] = updateTexts(
+        [text],
+        json(schemaWith(chosen)),
+        update,
+        /* strict */ false,
+      ).texts;
 
       const expected = changes.reduce(apply, fromText(text) as Stored);
       expect(fromText(written as string)).toEqual(expected);

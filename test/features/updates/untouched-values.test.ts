@@ -1,6 +1,9 @@
 // An update must keep the stored form of whatever its callback leaves alone, even if decoding
 // converts, omits or rounds it. In the tables, each row has a name, the stored text, the codec, the
 // update, and the expected text or error.
+//
+// A field that the schema omits is _hidden_, or "unknown" in error messages. Many rows use
+// 9007199254740993 (2 ** 53 + 1), which JavaScript rounds to 9007199254740992.
 
 import * as v from 'valibot';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
@@ -10,6 +13,7 @@ import { HOUR_MS, INVALID } from '../../support/shared-store.js';
 
 let store: TestStore;
 let namespaces = 0;
+// Counters for the schemas whose result differs on every read.
 let tokens = 0;
 let ticks = 0;
 beforeAll(async () => {
@@ -40,11 +44,13 @@ const UPDATE_METHODS: Record<string, (kv: Kv<Loose>, update: Update) => Promise<
 
 const converted = <T>(convert: (stored: Loose) => T) => v.pipe(v.any(), v.transform(convert));
 const cents = converted((price: number) => price / 100);
+/** A codec whose schema has `visits` and `fields`, and hides everything else. */
 const visitor = (fields: v.ObjectEntries = {}) => json(v.object({ visits: v.number(), ...fields }));
 const visit: Update = (value) => ({ ...value, visits: value.visits + 1 });
 const withScore: Update = (value) => ({ ...value, score: 5 * value.visits });
 const cart = json(v.object({ items: v.array(v.object({ sku: v.string(), price: cents })) }));
 const numbered = v.object({ id: v.number(), n: v.number() });
+/** Reads any other plan, such as 'enterprise', as 'free'. */
 const knownPlan = v.fallback(v.picklist(['free', 'pro']), 'free');
 const priced = v.array(v.object({ id: v.number(), price: cents }));
 const orders = json(v.object({ open: priced, done: priced }));
@@ -60,6 +66,7 @@ const customCodec = (decode: Update, encode: Update = (value) => value): Codec<u
   decode: (bytes) => decode(jsonCodec.decode(bytes)),
 });
 
+/** Stores a text, updates it through `codec`, and returns the text that is then stored. */
 async function storedAfter(
   stored: string,
   codec: Codec<Loose>,
@@ -271,7 +278,7 @@ describe('an update keeps', () => {
       '{"visits":1,"id":9007199254740993,"plan":"pro"}',
     ],
     [
-      'no field of an envelope that a custom codec writes anew',
+      'nothing of the old text if a custom codec encodes the value in another form',
       '{"offset":1,"data":5}',
       customCodec(
         ({ offset, data }) => ({ visits: data - offset }),

@@ -4,6 +4,9 @@
 //
 // Each row has a name, the stored values and the update, and then the field that the error names,
 // the values that are stored, or both.
+//
+// A _fallback_ is what the schema reads in place of a stored value that it does not accept. With
+// `strict`, the SDK fails where it would otherwise warn.
 
 import * as v from 'valibot';
 import { beforeEach, expect, test, vi } from 'vitest';
@@ -35,10 +38,12 @@ const ANN = { name: 'Ann', hash: 'a' };
 const BO = { name: 'Bo' };
 const PRO = { name: 'Cy', plan: 'pro' };
 const FREE = { name: 'Cy', plan: 'free' };
+/** Its price is read as 100. */
 const DESK = { name: 'desk', price: 10_000 };
-/** Gives the items the ids 1, 2 and so on. */
+/** Gives the items the ids 1, 2 and so on, and their index as `n`. */
 const numbered = (...items: Loose[]) => items.map((one, at) => ({ ...one, id: at + 1, n: at }));
 const changedCopy = (item: Loose) => ({ ...item, n: 9 });
+/** Removes the first item of a list, and renumbers the others. */
 const dropFirst: Update = (items) => [numbered(...items.slice(1))];
 
 function storedAfter(stored: unknown[], update: Update, strict: boolean): unknown[] {
@@ -86,7 +91,7 @@ test.each<[string, unknown[], Update, string]>([
     'value[1].hash',
   ],
 ])('even without strict, an update fails if %s', (_name, stored, update, path) => {
-  expect(() => storedAfter(stored, update, false)).toThrow(path);
+  expect(() => storedAfter(stored, update, /* strict */ false)).toThrow(path);
 });
 
 test.each<[string, unknown[], Update, string, unknown[]]>([
@@ -133,8 +138,8 @@ test.each<[string, unknown[], Update, string, unknown[]]>([
     [numbered(DESK, DESK)],
   ],
 ])('only with strict, an update fails if %s', (_name, stored, update, path, expected) => {
-  expect(() => storedAfter(stored, update, true)).toThrow(path);
-  expect(storedAfter(stored, update, false)).toEqual(expected);
+  expect(() => storedAfter(stored, update, /* strict */ true)).toThrow(path);
+  expect(storedAfter(stored, update, /* strict */ false)).toEqual(expected);
 });
 
 test.each<[string, unknown[], Update, unknown[]]>([
@@ -176,5 +181,5 @@ test.each<[string, unknown[], Update, unknown[]]>([
   ],
   ['the original of a copied fallback stays', [[PRO]], ([cy]) => [[cy, { ...cy }]], [[PRO, FREE]]],
 ])('nothing is reported if %s', (_name, stored, update, expected) => {
-  expect(storedAfter(stored, update, true)).toEqual(expected);
+  expect(storedAfter(stored, update, /* strict */ true)).toEqual(expected);
 });

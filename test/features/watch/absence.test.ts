@@ -15,6 +15,8 @@ import type { HistoryEntry } from '../../sim/clients/history.js';
 const HORIZON_MS = 50;
 const at = (wallMs: number) => ({ ...ZERO_VERSION, wallMs });
 
+// Each row has a name, the time of the key's last change according to the tombstone, and how many
+// entries the change buffer must get.
 test.each([
   ['not a change if it dates from the horizon', HORIZON_MS, 0],
   ['not a change if it dates from version 0', 0, 0],
@@ -22,7 +24,7 @@ test.each([
   // This replica may have missed both value and delete, while another replica delivered the value
   // to a watch.
   ['a change if it repeats a delete below the horizon', HORIZON_MS - 1, 1],
-])("on a replica without the key, a round's tombstone is %s", (_, changedMs, entries) => {
+])("on a replica without the key, a round's tombstone is %s", (_, changedMs, bufferEntries) => {
   const buffer = new ChangeBuffer({ clock: systemClock, random: systemRandom });
   buffer.start({
     isHealthy: () => true,
@@ -39,13 +41,16 @@ test.each([
     {
       ...absent,
       key,
-      keyHash: hashKey(key, false),
+      keyHash: hashKey(key, /* keyGroups */ false),
       winner: encodeRecord(key, fields),
     },
   ]);
-  expect(epoch?.position).toBe(entries);
+  // The position is the number of entries so far.
+  expect(epoch?.position).toBe(bufferEntries);
 });
 
+// The simulation's check `watch-resolved` requires that a watch has delivered what a get saw before
+// the watch's resolved timestamp. Here the get returns at time 1, and the watch is resolved at 2.
 describe('after a get has returned a tombstone, the check `watch-resolved`', () => {
   const old = { key: 'k', version: formatVersion(at(10)) };
   const read = { key: 'k', version: formatVersion(at(HORIZON_MS)) };
@@ -63,6 +68,8 @@ describe('after a get has returned a tombstone, the check `watch-resolved`', () 
     returnMs: 1,
   };
 
+  // `isAbsence`: a round stored the tombstone, not a client's delete. `type` and `expiry` describe
+  // the older change that the watch delivered. `isBroken`: the check must report a violation.
   const delivered = { isAbsence: true, type: 'put', expiry: {} } as const;
 
   test.each([

@@ -1,5 +1,11 @@
 // Tests the options `serveStale` and `onError` of `kv.cached`. The copies hold JSON numbers, so the
 // values 'False' and 'True' cannot be decoded.
+//
+// A cached copy follows a key range through a watch, and `copy.resolved` is that watch's resolved
+// timestamp. Normally, entries expire by the client's clock. With `serveStale`, they expire only
+// once `resolved` has passed their expiry. `withSimCluster(n, ...)` runs n simulated nodes in
+// virtual time. `sim.until` waits for a condition, and returns how many ms that took. `cutLink`
+// cuts the connections of `sim.connect` off from all nodes.
 
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { json, type Cached, type CachedOptions, type Kv } from '../../../src/index.js';
@@ -29,6 +35,7 @@ function expectContents(copy: Cached<number>, keys: string, expected: Record<str
     expect([copy.has(key), copy.get(key)]).toEqual([key in expected, expected[key]]);
 }
 
+/** Waits until the copy has all writes so far. */
 async function catchUp(sim: SimCluster, copy: Cached<number>): Promise<void> {
   const { wallMs } = sim;
   await sim.until(() => copy.resolved > wallMs);
@@ -36,12 +43,12 @@ async function catchUp(sim: SimCluster, copy: Cached<number>): Promise<void> {
 
 /** A connection that `cutLink` does not affect. */
 async function connectWriter(sim: SimCluster): Promise<Kv<string>> {
-  return (await startClient(sim, 'writer', undefined, 0)).kv;
+  return (await startClient(sim, 'writer', /* send */ undefined, /* the host of n1 */ 0)).kv;
 }
 
 /** Makes the nodes forget the positions of watches, which then reset. */
 function restartNodes({ world }: SimCluster): void {
-  for (const node of world.nodes) node.crash(false);
+  for (const node of world.nodes) node.crash(/* powerLoss */ false);
   for (const node of world.nodes) node.start();
 }
 
@@ -65,6 +72,7 @@ describe('a cached copy with serveStale', () => {
             await sim.sleep(1_000);
           }
         })();
+        // Twice the TTL: `a` and `b` are renewed, `c` expires, and `d` was deleted.
         await sim.sleep(8_000);
         expectContents(copy, 'abcd', { a: 1, b: 1, c: 1, d: 1 });
         expectContents(byClock.copy, 'abcd', {});
@@ -84,7 +92,7 @@ describe('a cached copy with serveStale', () => {
       const { copy, log } = await openCopy(sim, { serveStale: true });
       const { expiresAtMs = 0 } = await kv.put('a', '1', TTL);
       await sim.until(() => copy.has('a'));
-      sim.feeders[0]?.crash(false);
+      sim.feeders[0]?.crash(/* powerLoss */ false);
       await sim.until(() => !copy.has('a') || copy.resolved >= expiresAtMs);
       expectContents(copy, 'a', {});
       expect(copy.resolved).toBeGreaterThanOrEqual(expiresAtMs);
@@ -98,7 +106,7 @@ describe('a cached copy with onError', () => {
     withSimCluster(1, {}, async (sim) => {
       const kv = await sim.connect();
       await kv.putMany(Object.entries({ a: 'False', b: '1' }));
-      const { copy, log } = await openCopy(sim, {}, true);
+      const { copy, log } = await openCopy(sim, {}, /* hasOnError */ true);
       expect(log).toEqual(['a: INVALID_ARGUMENT']);
       // Each step is a key, its new value, the copy's contents afterwards, and the new callbacks.
       const steps: [string, string | undefined, Record<string, number>, string[]][] = [
@@ -126,7 +134,7 @@ describe('a cached copy with onError', () => {
     withSimCluster(1, {}, async (sim) => {
       const kv = await connectWriter(sim);
       await kv.putMany(Object.entries({ a: '1', b: '2', c: '3', d: 'False' }));
-      const { copy, log } = await openCopy(sim, {}, true);
+      const { copy, log } = await openCopy(sim, {}, /* hasOnError */ true);
       await kv.putMany(Object.entries({ a: 'False', c: 'False' }));
       await catchUp(sim, copy);
       log.length = 0;
@@ -146,7 +154,7 @@ describe('a cached copy with onError', () => {
       await kv.put('a', '1');
       await kv.put('b', '2', { ttlMs: 1_000 });
       await kv.put('c', '3', { ttlMs: 1_000 });
-      const { copy, log } = await openCopy(sim, { serveStale }, true);
+      const { copy, log } = await openCopy(sim, { serveStale }, /* hasOnError */ true);
       await kv.put('a', 'False', { ttlMs: 2_000 });
       await kv.put('b', 'False', { ttlMs: 60_000 });
       await sim.until(() => !copy.has('c'));

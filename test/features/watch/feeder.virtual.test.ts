@@ -1,5 +1,11 @@
 // Tests the node's side of a watch, without the SDK. Each of `RULES` has a scenario in which the
 // rule must hold, and a planted defect with which the same scenario must fail.
+//
+// A feeder reads the keys that its change buffer lists. Because it may have missed a write, it
+// advances the resolved timestamp only after an anti-entropy comparison with other replicas.
+// `sim.store(ids, key, value)` writes directly to the named replicas only, and `undefined` as the
+// value stores a tombstone. The error `STALE` means that the node cannot continue from the watch's
+// position, so the watch must start over.
 
 import { afterEach, describe, expect, test } from 'vitest';
 import { Feeder } from '../../../src/coordinator/watch/feeder.js';
@@ -23,6 +29,7 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import { NO_BYTES, withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { letDefectPassAssertions } from '../../support/assertions.js';
 
+const HOUR_MS = 3_600_000;
 const ALL = ['n1', 'n2', 'n3'];
 /** Replicas are compared only when a test says so, or to move the tombstone GC horizon. */
 const TIMING = { antiEntropyMs: 1e9, horizonEveryMs: 500, horizonLagMs: 1_500 };
@@ -148,6 +155,7 @@ const RULES: readonly Rule[] = [
     rule: 'a comparison of only some partitions does not advance the resolved timestamp',
     defect: 'comparisons for the horizon count',
     scene: missedWrite(async (sim) => {
+      // These tombstones make tombstone GC compare their partitions, but no others.
       for (let i = 0; i < 8; i++) await sim.store(ALL, `deleted/${i}`, undefined);
       await sim.sleep(6_000);
     }),
@@ -166,6 +174,7 @@ const RULES: readonly Rule[] = [
     scene: delivered('n1', async (sim, watcher) => {
       await sim.store(ALL, 'b', 'first');
       await watcher.poll('n1');
+      // A failed disk write ends the epoch. Then wait until a new epoch has begun.
       const { disk } = sim.machine('n1');
       disk.failureChance = 1;
       await sim.store(['n1'], 'b', 'perhaps');
@@ -188,8 +197,9 @@ const RULES: readonly Rule[] = [
     rule: 'a comparison that a busy peer declined does not advance the resolved timestamp',
     defect: 'declined comparisons count',
     scene: missedWrite((sim) => {
+      // A node that runs a comparison of its own declines others as busy.
       for (const id of ['n2', 'n3']) sim.node(id).replica.treeRpcs.beginOwnComparison();
-      return compareReplicas(sim, 200);
+      return compareReplicas(sim, /* withinMs */ 200);
     }),
     plantDefect: () =>
       replaceMethod(ExchangeQueue, 'exchange', (original) => async (...call) => {
@@ -232,7 +242,7 @@ const RULES: readonly Rule[] = [
       await sim.store(['n1'], 'a', 'new');
       await watcher.poll('n1');
       expect(watcher.values).toEqual({ a: 'new' });
-      sim.machine('n1').crash(true);
+      sim.machine('n1').crash(/* powerLoss */ true);
     }),
     plantDefect: () =>
       replaceMethod(
@@ -249,6 +259,8 @@ const RULES: readonly Rule[] = [
     scene: delivered('n1', async (sim, watcher) => {
       await sim.store(ALL, 'b', 'first');
       await sim.store(['n1'], 'a', 'new');
+      // Only n1 has `a`. A QUORUM read must first repair it on a second replica, whose disk is
+      // full.
       for (const id of ['n2', 'n3']) sim.machine(id).disk.full = true;
       await watcher.poll('n1');
       expect(watcher.values).toEqual({ b: 'first' });
@@ -273,7 +285,7 @@ const RULES: readonly Rule[] = [
       await watcher.poll('n1');
       sim.machine('n1').disk.flipBit((storeKey) => recordKey(key).equals(storeKey));
       const record = await sim.store(['n2', 'n3'], 'a', 'new');
-      await sim.node('n1').replica.sweeper.repair(key, hashKey(key, false), record);
+      await sim.node('n1').replica.sweeper.repair(key, hashKey(key, /* keyGroups */ false), record);
     }),
     plantDefect: () => replaceMethod(ChangeBuffer, 'onRepaired', () => () => {}),
   },
@@ -318,6 +330,7 @@ describe.each(RULES)('the rules of a feeder:', ({ rule, defect, scene, plantDefe
   });
 
   test(`with the planted defect that ${defect}, the scenario fails`, async () => {
+    // Turn off the product's own assertions, so that the scenario must detect the defect.
     letDefectPassAssertions();
     const isKept = await withWatchOnN1((sim, watcher) => {
       plantDefect(sim);
@@ -333,6 +346,7 @@ describe('a feeder', () => {
       const watchers = Array.from({ length: 50 }, () => new RawWatch(sim));
       for (const watcher of watchers) await watcher.poll('n1', { fromNow: true });
       let reads = 0;
+      // This method runs once for each read, so it serves as a counter.
       replaceMethod(KeyReads, 'rejectUnsafeStale', (original) => (response) => {
         reads++;
         return original(response);
@@ -357,13 +371,14 @@ describe('a feeder', () => {
   test('lets watches that start together take turns, so that replicas reject no scan', () =>
     withWatchOnN1(async (sim) => {
       const pages = Array.from({ length: 300 }, () => new RawWatch(sim).poll('n1'));
+      // No poll returns an error code.
       expect(new Set(await Promise.all(pages))).toEqual(new Set([undefined]));
     }));
 
   test('that loses its majority fails a long poll within 3 s', () =>
     withWatchOnN1(async (sim, watcher) => {
       const waiting = watcher.poll('n1', { waitMs: 30_000 });
-      for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
+      for (const id of ['n2', 'n3']) sim.machine(id).crash(/* powerLoss */ false);
       const { wallMs } = sim;
       expect(await waiting).toBe('NO_QUORUM');
       expect(sim.wallMs - wallMs).toBeLessThan(3_000);
@@ -371,6 +386,7 @@ describe('a feeder', () => {
 
   test('does not deliver reserved keys', () =>
     withWatchOnN1(async (sim, watcher) => {
+      // Only keys that begin with `\xffquorate/` are reserved.
       await sim.store(ALL, '\xffquorate/probe/n1', 'hidden');
       await sim.store(ALL, '\xffother', 'shown');
       await watcher.poll('n1');
@@ -383,6 +399,7 @@ describe('a feeder', () => {
         { waitMs: 30_001 },
         { level: 'ALL' },
         { reverse: true },
+        // A set of partitions is a bitmap of 32 bytes. The first is too short, the second empty.
         { partitions: new Uint8Array(3) },
         { partitions: new Uint8Array(32) },
         { gte: Buffer.from('other') },
@@ -402,9 +419,11 @@ describe('a feeder', () => {
   test('continues a watch group only for the same role, in sequence, and while the group is polled', () =>
     withWatchOnN1(async (sim) => {
       const { coordinator, replica } = sim.node('n1');
+      // The caller's role, which the feeder compares by identity.
       const owner = {};
       const all = { gte: NO_BYTES, lt: NO_BYTES };
       // Returns the number of entries and the ids of the refused ranges, or an error code.
+      // `forbidden` lists the ranges that the access check has rejected.
       const poll = async (update: Partial<GroupUpdate>, role = owner, forbidden: number[] = []) => {
         const group = {
           id: 'g',
@@ -426,12 +445,14 @@ describe('a feeder', () => {
       // The ranges 1 and 2 must be refused: their epoch or position does not exist.
       const added = [range, { ...range, id: 1, epoch: 'other' }, { ...range, id: 2, position: 99 }];
       await sim.store(ALL, 'a', 'before the range joins');
+      // A repeated poll gets the same result.
       expect([await poll({ added }), await poll({ added })]).toEqual([
         [1, [1, 2]],
         [1, [1, 2]],
       ]);
       expect(await poll({ added: [{ ...range, partitions: NO_BYTES }] })).toBe('INVALID_ARGUMENT');
-      expect(await poll({ sequence: 2 }, {})).toBe('STALE');
+      expect(await poll({ sequence: 2 }, /* another role */ {})).toBe('STALE');
+      // This poll skips the sequence number 2.
       expect(await poll({ sequence: 3 })).toBe('STALE');
       expect(await poll({ sequence: 2, removed: [0] })).toEqual([0, []]);
       expect(await poll({ sequence: 2 }, owner, [7])).toEqual([0, [7]]);
@@ -444,7 +465,7 @@ describe('a feeder', () => {
     withWatchOnN1(async (sim) => {
       const { clock } = sim.machine('n1');
       const monotonicMs = clock.monotonicMs.bind(clock);
-      clock.monotonicMs = () => monotonicMs() + 3_601_000;
+      clock.monotonicMs = () => monotonicMs() + HOUR_MS + 1_000;
       await sim.store(['n1'], 'a', 'new');
       for (const id of ALL) expect(sim.node(id).replica.changes.epoch).toBeUndefined();
     }));

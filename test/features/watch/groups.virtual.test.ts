@@ -1,4 +1,10 @@
 // Tests watch groups: the watches of one connection share a long poll to each feeder.
+//
+// A watch that cannot use the shared poll makes calls of its own, of the kind `watch`.
+// `withSimCluster(n, ...)` runs n simulated nodes in virtual time. `sim.until` waits for a
+// condition, and returns how many ms that took. `sim.feeders` lists the nodes that have a pending
+// poll of a watch. A `WatchRecorder` consumes a watch in the background. Its `lines` are the events
+// as text: `reset` (the watch starts over with all existing keys), `KEY=VALUE`, or `KEY=gone`.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv, WatchOptions } from '../../../src/index.js';
@@ -6,6 +12,9 @@ import { KNOWN_FEATURES, type PageRequest } from '../../../src/io/messages/link.
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { WatchRecorder } from './watch-recorder.js';
 import { connectTo } from './sim-watcher.js';
+
+/** Far below the second after which an idle poll returns, so no poll had to run out. */
+const AT_ONCE_MS = 20;
 
 /** A connection that records its calls for pages. Each call first waits for `before`. */
 async function connectRecording(sim: SimCluster, before?: (request: PageRequest) => unknown) {
@@ -36,6 +45,7 @@ async function openWatches(sim: SimCluster, kv: Kv<string>, all: readonly WatchO
   return watches;
 }
 
+/** The options of `count` watches, on the prefixes `user/0/`, `user/1/` and so on. */
 function users(count: number): WatchOptions[] {
   return Array.from({ length: count }, (_, i) => ({ prefix: `user/${i}/` }));
 }
@@ -76,6 +86,7 @@ describe('the watches of a connection', () => {
       const keys = watches.map(
         ({ changes }) => changes.find((change) => change.type === 'put')?.key,
       );
+      // Overwrite the first copy with `x`. The others must not change.
       keys[0]?.fill(0x78);
       expect(keys.map((key) => Buffer.from(key ?? []).toString())).toEqual([
         'xx',
@@ -93,8 +104,9 @@ describe('the watches of a connection', () => {
       const [fast] = await openWatches(sim, kv, [{ key: 'a' }]);
       for (let i = 0; i < 20; i++) {
         await kv.put('a', `${i}`);
-        expect(await sim.until(() => fast?.lines.at(-1) === `a=${i}`)).toBeLessThan(20);
+        expect(await sim.until(() => fast?.lines.at(-1) === `a=${i}`)).toBeLessThan(AT_ONCE_MS);
       }
+      // The slow consumer gets the change that it had already fetched, and then only the latest.
       const late = new WatchRecorder(slow);
       await caughtUp(sim, [late]);
       expect(late.lines).toEqual(['a=0', 'a=19']);
@@ -110,7 +122,7 @@ describe('the watches of a connection', () => {
         await sim.sleep(i % 7);
         await kv.put(`k${i}`, 'v');
         const hasArrived = () => [steady, brief].every((one) => one?.lines.at(-1) === `k${i}=v`);
-        expect(await sim.until(hasArrived)).toBeLessThan(20);
+        expect(await sim.until(hasArrived)).toBeLessThan(AT_ONCE_MS);
         await watch[Symbol.asyncIterator]().return?.();
       }
       await sim.sleep(1_500);
@@ -119,6 +131,7 @@ describe('the watches of a connection', () => {
 
   test('let a range with a backlog poll alone until it is quiet', () =>
     withSimCluster(1, {}, async (sim) => {
+      // Polls wait until the 8 MiB are written, so that they meet a backlog.
       let load: Promise<unknown> | undefined;
       const { kv, callsDuring } = await connectRecording(sim, () => load);
       const watches = await openWatches(sim, kv, users(2));
@@ -130,6 +143,7 @@ describe('the watches of a connection', () => {
         await caughtUp(sim, watches);
       });
       expect(listRangesPollingAlone(busy)).toEqual(['user/0/']);
+      // Each watch has a reset, and then its eight puts or its one put.
       expect(watches.map(({ lines }) => lines.length)).toEqual([9, 2]);
       await sim.sleep(2_000);
       expect(listRangesPollingAlone(await callsDuring(() => sim.sleep(2_000)))).toEqual([]);
@@ -161,7 +175,7 @@ describe('the watches of a connection', () => {
       const { kv, callsDuring } = await connectRecording(sim);
       const watches = await openWatches(sim, kv, users(1_000));
       const others = sim.world.nodes.filter((node) => !sim.feeders.includes(node));
-      for (const node of others) node.crash(false);
+      for (const node of others) node.crash(/* powerLoss */ false);
       await sim.sleep(2_000);
       // The budget allows 500 retries a second. The rest is a margin.
       expect((await callsDuring(() => sim.sleep(1_000))).length).toBeLessThanOrEqual(525);
@@ -172,6 +186,7 @@ describe('the watches of a connection', () => {
 
   test('move to another feeder together, even if they have missed more than a page', () =>
     withSimCluster(3, {}, async (sim) => {
+      // Enlarge the change buffers, so that they hold all 3,000 changes.
       for (const { id } of sim.world.nodes) sim.node(id).replica.changes.bytes = 2 ** 20;
       let writing: Promise<unknown> | undefined;
       const { kv, callsDuring } = await connectRecording(sim, () => writing);
@@ -181,10 +196,11 @@ describe('the watches of a connection', () => {
         Array.from({ length: 5 }, (__, i) => `user/${user}/${i}`),
       );
       const calls = await callsDuring(async () => {
-        sim.feeders[0]?.crash(true);
+        sim.feeders[0]?.crash(/* powerLoss */ true);
         await (writing = kv.putMany(keys.flat().map((key) => [key, 'v'] as const)));
         await caughtUp(sim, watches);
       });
+      // Less than a third of the 600 watches.
       expect(listRangesPollingAlone(calls).length).toBeLessThan(200);
       expect(watches.map(({ lines }) => lines.slice(1).sort())).toEqual(
         keys.map((own) => own.map((key) => `${key}=v`)),
@@ -232,6 +248,7 @@ describe('the watches of a connection', () => {
         preferred?.resume();
         await opening;
       });
+      // The new watch's first call is not repeated on another node.
       expect(calls.filter(({ kind }) => kind === 'watch')).toHaveLength(1);
     }));
 
@@ -250,6 +267,7 @@ describe('the watches of a connection', () => {
         const watches = await openWatches(sim, kv, resumed);
         expect(watches.flatMap(({ lines }) => lines)).toEqual(['user/599/a=1']);
       });
+      // Less than a third of the 600 watches.
       expect(listRangesPollingAlone(calls).length).toBeLessThan(200);
     }));
 
@@ -258,19 +276,22 @@ describe('the watches of a connection', () => {
       const kv = await sim.connect();
       const watches = await openWatches(sim, kv, users(2));
       await sim.until(() => sim.feeders.length > 0);
+      // Crash as many nodes as a majority can spare, starting with the feeder.
       const feederFirst = [...new Set([...sim.feeders, ...sim.world.nodes])];
-      for (const node of feederFirst.slice(0, Math.ceil(nodes / 2) - 1)) node.crash(true);
+      for (const node of feederFirst.slice(0, Math.ceil(nodes / 2) - 1))
+        node.crash(/* powerLoss */ true);
       await kv.put('user/1/a', '1');
       await caughtUp(sim, watches);
       expect(watches.map(({ lines }) => lines.join())).toEqual(['reset', 'reset,user/1/a=1']);
     };
-    return withSimCluster(nodes, {}, scene, nodes);
+    return withSimCluster(nodes, {}, scene, /* replication */ nodes);
   });
 
   test('poll one by one on a node without watch groups', () =>
     withSimCluster(1, {}, async (sim) => {
       const node = sim.machine('n1');
-      node.crash(false);
+      node.crash(/* powerLoss */ false);
+      // Restart the node as a release that lacks this feature.
       node.knows = KNOWN_FEATURES.filter((name) => name !== 'watch-groups');
       node.start();
       const { kv, callsDuring } = await connectRecording(sim);

@@ -1,5 +1,9 @@
 // Tests the queue in which a node keeps the callers that wait for a lock. `sim.feeders` also lists
 // the node that holds this queue.
+//
+// `withSimCluster(n, ...)` runs n simulated nodes in virtual time. `sim.until` waits for a
+// condition, and returns how many ms that took. A lock is the key `lock/NAME`, which some tests
+// write directly to imitate a holder.
 
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
@@ -33,6 +37,7 @@ function compete(sim: SimCluster, rivals: readonly Kv<string>[], forMs: number):
       let count = 0;
       for (; sim.wallMs < untilMs; count++) {
         const lock = await kv.lock('jobs');
+        // The previous holder has released the lock, and the fencing token has grown.
         expect([last.held, last.token < lock.token]).toEqual([false, true]);
         last = lock;
         await sim.sleep(5);
@@ -60,17 +65,19 @@ test('a released lock is taken within 20 ms, without polls, and waiting needs no
       const next = await waiting;
       expect(sim.wallMs - wallMs).toBeLessThan(20);
       await next.release();
-      // Only a holder watches, and only after 200 ms.
+      // A change buffer has an epoch only if a watch has used it. Waiters open no watch, and a
+      // holder watches its lock only after holding it for 200 ms.
       if (holdMs < 200)
         for (const { replica } of nodes) expect(replica.changes.epoch).toBeUndefined();
     }
+    // After the last poll has had time to end, nothing listens for changes.
     await sim.sleep(1_100);
     for (const { replica } of nodes) expect(replica.changes.listeners.size).toBe(0);
   }));
 
 test.each([
   ['stays', () => {}],
-  ['dies', (node: SimNode) => node.crash(false)],
+  ['dies', (node: SimNode) => node.crash(/* powerLoss */ false)],
   ['hangs', (node: SimNode) => node.pause()],
 ])('waiters get a lock in the order of their arrival if the node of the queue %s', (_, fault) =>
   withSimCluster(3, {}, async (sim) => {
@@ -79,8 +86,10 @@ test.each([
     const served = await queueWaiters(sim, 'abcde');
     expect(sim.feeders).toHaveLength(1);
     fault(sim.feeders[0] as SimNode);
+    // Long enough for the waiters to move to another node.
     await sim.sleep(4_500);
     await held.release();
+    // This caller is last in the queue, so all waiters have been served when it returns.
     await (await kv.lock('jobs')).release();
     expect([served.join(''), await kv.get('lock/jobs')]).toEqual(['abcde', undefined]);
   }),
@@ -95,6 +104,7 @@ test('a waiter that has left delays nobody, and a frozen waiter delays the next 
       kv.lock('jobs', options).catch((error: unknown) => error),
     );
     await sim.sleep(30);
+    // This client joins the queue, but never sees a response.
     const frozen = await connectTo(sim.world, 'frozen', (link, ...call) =>
       link.fetchPage(...call).then(() => new Promise(() => {})),
     );
@@ -115,14 +125,16 @@ test('a waiter takes over from a dead holder that got the lock after the waiter 
     await linear.put('lock/jobs', '{"holder":"first","ttlMs":86400000}');
     const served = await queueWaiters(sim, 'a');
     await linear.put('lock/jobs', '{"holder":"dead","ttlMs":500}');
-    // The dead holder's time to live is 500 ms. Allow up to 30 ms more.
-    expect(Math.abs((await sim.until(() => served.length > 0)) - 515)).toBeLessThanOrEqual(15);
+    // The dead holder's time to live is 500 ms. Accept 500 to 530 ms.
+    const tookMs = await sim.until(() => served.length > 0);
+    expect(Math.abs(tookMs - (500 + 15))).toBeLessThanOrEqual(15);
   }));
 
 test('a lock that was handed over to waiters who have left can be taken at once', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     for (const waitMs of [0, 1, 100, Infinity]) {
+      // This is what a holder leaves behind when it releases a lock for which others wait.
       await kv.cas(`lock/${waitMs}`, { expect: 'absent' }, '{"holder":"","ttlMs":0}');
       const { wallMs } = sim;
       await kv.lock(`${waitMs}`, { waitMs });
@@ -135,8 +147,8 @@ test.each([2, 16])(
   (length) =>
     withSimCluster(3, {}, async (sim) => {
       const rivals = await Promise.all(Array.from({ length }, () => sim.connect()));
-      const [alone = 0] = await compete(sim, rivals.slice(0, 1), 600);
-      const lockCounts = await compete(sim, rivals, 600);
+      const [alone = 0] = await compete(sim, rivals.slice(0, 1), /* forMs */ 600);
+      const lockCounts = await compete(sim, rivals, /* forMs */ 600);
       expect(Math.max(...lockCounts) - Math.min(...lockCounts)).toBeLessThanOrEqual(3);
       expect(lockCounts.reduce((sum, count) => sum + count)).toBeGreaterThan(0.9 * alone);
     }),

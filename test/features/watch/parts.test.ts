@@ -23,12 +23,12 @@ const SEEDED = { seed: 22, numRuns: 300 };
 const bytesOf = (minLength: number, maxLength: number) =>
   fc.uint8Array({ minLength, maxLength, size: 'max' }).map((bytes) => Buffer.from(bytes));
 
-test('an epoch returns every key that it claims to hold, which always includes the latest', () => {
+test("a change buffer's epoch returns every key that it has not overwritten, which always includes the latest", () => {
   fc.assert(
     fc.property(fc.array(bytesOf(1, 120), { minLength: 1, maxLength: 40, size: 'max' }), (keys) => {
       // 400 bytes hold only a few of these keys, so older entries are overwritten.
       const epoch = new Epoch('', 400);
-      for (const key of keys) epoch.add(key, hashKey(key, false), undefined);
+      for (const key of keys) epoch.add(key, hashKey(key, /* keyGroups */ false), undefined);
       const kept = [...keys.keys()].filter((at) => epoch.hasEntriesFrom(at));
       expect(kept.map((at) => epoch.keyStringAt(at))).toEqual(
         keys.slice(-kept.length).map(toKeyString),
@@ -48,6 +48,7 @@ test('a range table finds the same ranges as a linear search', () => {
       (ranges, key) => {
         const table = new RangeTable<KeyStringRange>();
         for (const range of ranges) table.add(range);
+        // Keep the first 20 of the 30 or more ranges.
         for (const range of ranges.slice(20)) table.delete(range);
         const found: KeyStringRange[] = [];
         table.forEachContaining(key, (range) => found.push(range));
@@ -63,6 +64,7 @@ test('a range table finds the same ranges as a linear search', () => {
 });
 
 test('a resume token decodes to its cursor, but not after a bit has flipped or for another range', () => {
+  // A token stores its numbers in 48 bits.
   const number = fc.integer({ min: 0, max: 2 ** 48 - 1 });
   const position = fc.record({
     epoch: bytesOf(8, 8).map((id) => id.toString('hex')),
@@ -87,10 +89,16 @@ test('a resume token decodes to its cursor, but not after a bit has flipped or f
 });
 
 test('a watch remembers the last delivery of each key', () => {
-  const [wallMs, half] = [fc.integer({ min: 0, max: 2 ** 48 - 1 }), fc.nat(2 ** 32 - 1)];
+  // A version has a time of 48 bits, a counter of 16 bits, and a writer id of two 32-bit halves.
+  const [wallMs, writerHalf] = [fc.integer({ min: 0, max: 2 ** 48 - 1 }), fc.nat(2 ** 32 - 1)];
   const delivery = fc.record({
     type: fc.constantFrom('put', 'delete'),
-    version: fc.record({ wallMs, logical: fc.nat(0xffff), writerHi: half, writerLo: half }),
+    version: fc.record({
+      wallMs,
+      logical: fc.nat(0xffff),
+      writerHi: writerHalf,
+      writerLo: writerHalf,
+    }),
   });
   const names = ['a', 'b', 'c'];
   fc.assert(
@@ -131,16 +139,15 @@ test('with five replicas, the resolved timestamp is that of the second latest co
   const comparisons = new ComparisonHistory();
   for (const [i, id] of ['a', 'b', 'c'].entries())
     comparisons.add(id, { startedAtMs: 100 + i, peerPosition: undefined, ownPosition: i });
-  expect([0, 1, 2].map((reached) => comparisons.resolvedMs(groups, reached, 999))).toEqual([
-    -Infinity,
-    100,
-    101,
-  ]);
+  expect(
+    [0, 1, 2].map((reached) => comparisons.resolvedMs(groups, reached, /* caughtUpAtMs */ 999)),
+  ).toEqual([-Infinity, 100, 101]);
 });
 
 const put = (n: number) => ({ type: 'put', key: 'k', value: `v${n}`, version: `${n}` }) as const;
 
-// The history has two puts, which are acknowledged at the times 1 and 2.
+// The history has two puts, which are acknowledged at the times 1 and 2. Each row has a name, the
+// law that the check must report as violated, if any, and the events of the watch.
 test.each<[string, string, WatchEvent[]]>([
   ['accepts a correct watch', '', [put(1), { type: 'resolved', atMs: 1.5 }, put(2)]],
   ['detects a missing write', 'watch-complete', [put(1)]],

@@ -1,3 +1,5 @@
+// Tests watches on three real nodes, through gRPC, the SDK and `kvctl watch`. kvctl exits with 2
+// for wrong usage, and with 130 when it is asked to stop. `--all` also prints the existing keys.
 import type { ChildProcess } from 'node:child_process';
 import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -34,7 +36,7 @@ function kvctlWatch(...args: string[]) {
   return run;
 }
 
-/** Asks for changes of `rpc/`, as a client in another language does. */
+/** Asks the node with index `at` for changes of `rpc/`, as a client in another language does. */
 function changes(at: number, request: v1.ChangesRequest.$Properties): Promise<v1.ChangesResponse> {
   const client = new Client(cluster.endpoints[at] as string, credentials.createInsecure());
   const bytes = Buffer.from(
@@ -61,6 +63,8 @@ test('a plain gRPC client gets the existing keys, and resumes its watch on anoth
   let page = await changes(0, {});
   expect(page).toMatchObject({ reset: true, changes: [{ value: Buffer.from('one') }] });
   expect(page.resolvedMs).toBeGreaterThan(0);
+  // n2 accepts a token only once it has a position in n2's change buffer. n1 learns that position
+  // when it compares its data with n2.
   await eventually('the token names n2', async () => {
     page = await changes(0, { token: page.token, waitMs: 100 });
     return changes(1, { token: page.token }).then(
@@ -143,7 +147,8 @@ test.each(['SIGTERM', 'SIGHUP', 'SIGKILL'] as const)(
   'after %s, no process that --exec has started keeps running, even for an earlier change',
   async (signal) => {
     await kv.put(`${signal}/key`, 'value');
-    // kvctl writes the value when it has finished starting the command.
+    // Every command leaves a `sleep` behind. The command for the put also prints the value, which
+    // kvctl sends only once it has finished starting the command, and then waits.
     const script = 'sleep 60 & [ $QUORATE_CHANGE = reset ] || { cat; wait; }';
     const run = kvctlWatch(`${signal}/`, '--all', '--exec', script);
     await eventually('the command runs', () => run.text.includes('value'));

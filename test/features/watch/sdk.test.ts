@@ -1,3 +1,9 @@
+// Tests watches, and the features that are built on them, as a user of the SDK sees them.
+// `withSimCluster(n, ...)` runs n simulated nodes in virtual time. `sim.until` waits for a
+// condition, and returns how many ms that took. `sim.feeders` lists the nodes that have a pending
+// poll of a watch. A `WatchRecorder` consumes a watch in the background. Its `lines` are the events
+// as text: `reset` (the watch starts over with all existing keys), `KEY=VALUE`, or `KEY=gone`. With
+// `keysOnly`, the value is `undefined`.
 import { describe, expect, test } from 'vitest';
 import { jsonCodec, type WatchOptions } from '../../../src/index.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
@@ -60,6 +66,7 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
           .map((pair) => pair.join('='))
           .sort(),
       );
+      // A token is rejected for another range, or if its first part is missing.
       const cut = from.split('.').slice(1).join('.');
       for (const options of [{ from, prefix: 'k' }, { from: cut }]) {
         expect(await new WatchRecorder(kv.watch(options)).ended).toMatchObject({
@@ -71,7 +78,7 @@ describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
 
 describe('a watch', () => {
   const faults = {
-    dies: (node: SimNode) => node.crash(true),
+    dies: (node: SimNode) => node.crash(/* powerLoss */ true),
     hangs: (node: SimNode) => node.pause(),
   };
   test.each([
@@ -84,6 +91,7 @@ describe('a watch', () => {
       withSimCluster(nodes, {}, async (sim) => {
         const kv = await sim.connect();
         const seen = new WatchRecorder(kv.watch());
+        // Let the feeder compare its data with the other replicas, so that they can take over.
         await sim.sleep(3_500);
         await kv.putMany(createEntries('1'));
         await sim.sleep(50);
@@ -104,7 +112,7 @@ describe('a watch', () => {
         (options) => new WatchRecorder(kv.watch({ ...options, from: 'now' })),
       );
       await sim.sleep(100);
-      await kv.putMany(createEntries('v', 2));
+      await kv.putMany(createEntries('v', /* count */ 2));
       await sim.sleep(100);
       expect(all.map(({ lines }) => lines.sort().join())).toEqual([
         'k0=v,k1=v',
@@ -120,10 +128,11 @@ describe('a watch', () => {
       const seen = new WatchRecorder(kv.watch());
       for (const node of [...sim.world.nodes, ...sim.world.nodes]) {
         await sim.sleep(10_000);
-        node.stop(1_000);
+        node.stop(/* graceMs */ 1_000);
         await kv.put('away', node.id);
         node.start();
       }
+      // The reset, and one put for each of the six restarts.
       await sim.until(() => seen.lines.length >= 7);
       expect(seen.lines.join(' ')).toBe(`reset${' away=n1 away=n2 away=n3'.repeat(2)}`);
     }));
@@ -131,10 +140,11 @@ describe('a watch', () => {
   test('misses no delete when it continues from within its first page', () =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
-      await kv.putMany(createEntries('1', 2));
+      await kv.putMany(createEntries('1', /* count */ 2));
       const first = new WatchRecorder(kv.watch());
       await sim.until(() => first.resolvedMs > 0);
       await kv.delete('k0');
+      // Resume just after `k0`, in the middle of the existing keys. The watch must start over.
       const seen = new WatchRecorder(kv.watch({ from: first.changes[1]?.token }));
       await sim.until(() => seen.resolvedMs > 0);
       expect(seen.lines).toEqual(['reset', 'k1=1']);
@@ -166,7 +176,7 @@ describe('a watch', () => {
       const { feeder } = sim.node(id).coordinator;
       expect(feeder.status().calls).toBe(1);
       expect(feeder.status().resolvedAgeMs).toBeLessThan(3_000);
-      for (const node of sim.world.nodes) if (node.id !== id) node.crash(false);
+      for (const node of sim.world.nodes) if (node.id !== id) node.crash(/* powerLoss */ false);
       await sim.sleep(4_000);
       expect(feeder.status().resolvedAgeMs).toBeGreaterThanOrEqual(4_000);
     }));
@@ -182,6 +192,7 @@ describe('a watch', () => {
 
   test('skips nodes whose release does not support watches', () =>
     withSimCluster(3, {}, async ({ world }) => {
+      // Every node except n3 responds as a release without watches does.
       const kv = await connectTo(world, 'c', async (link, ...call) =>
         link.welcome?.nodeId === 'n3'
           ? link.fetchPage(...call)
@@ -201,6 +212,7 @@ describe('a watch', () => {
   ])(
     'with the options %j, on a release without watches, fails with "%s"',
     async (options, words) => {
+      // Its nodes do not support watches. Invalid options are reported before that matters.
       const cluster = new FakeCluster();
       const watch = (await cluster.connect()).watch(options as WatchOptions);
       expect(await runUntilSettled(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
@@ -236,11 +248,12 @@ describe('a cached range', () => {
       // More than one page, so that a reload could expose a partial copy.
       await kv.putMany(createEntries('1', 1_100));
       await using cache = await kv.cached();
-      for (const node of sim.world.nodes) node.crash(false);
+      for (const node of sim.world.nodes) node.crash(/* powerLoss */ false);
       const { wallMs } = sim;
       await sim.sleep(5_000);
       expect(cache.resolved).toBeLessThanOrEqual(wallMs);
       for (const node of sim.world.nodes) node.start();
+      // Stop early if `k999`, the last key in sort order, is ever missing.
       await sim.until(() => cache.resolved > wallMs || !cache.has('k999'));
       expect(cache.size).toBe(1_100);
     }));

@@ -1,5 +1,9 @@
 // Tests the generated programs with which two builds are compared (README.md). A program has
 // several callers, each of which makes one kind of SDK call on a simulated cluster.
+//
+// Its `holders` hold leases meanwhile. `drawProgram(seed)` generates a program, whose `capacity` is
+// the number of requests per second that its nodes can start. `ApiTrace` records which methods of
+// the public API are called.
 
 import { expect, test } from 'vitest';
 import { ROOT } from '../../support/paths.js';
@@ -34,6 +38,7 @@ function easyProgram(kinds: readonly string[], calls = 2): SeededProgram {
 // nothing.
 test('every kind of call succeeds, and together they call every method of the public API', async () => {
   const api = new ApiTrace();
+  // At first, the trace must list the methods as uncalled, or the last assertion proves nothing.
   expect(api.uncalled()).toEqual(
     expect.arrayContaining(['Kv.get', 'Kv.count', 'Stream.delete', 'SagaChanges.put']),
   );

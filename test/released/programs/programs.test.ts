@@ -1,5 +1,8 @@
 // Tests the rule that compares two builds (compare.ts), on made-up results. A caller that fails on
 // the new build is a regression only if it succeeds on the old build, even on a slower cluster.
+//
+// A program is a generated workload, and `drawProgram(seed)` returns one. Each of its callers makes
+// one kind of SDK call at one pace: as a burst, as a steady trickle, or rarely.
 
 import { describe, expect, test } from 'vitest';
 import type { RunConditions } from './cluster.js';
@@ -12,7 +15,7 @@ import { Tally, type CallerResult } from './tally.js';
 const OK: CallerResult = { calls: 10, slowestMs: 1, failures: [], lostLeases: [] };
 const ERRORS = [{ code: 'OVERLOADED', count: 2, firstMessage: 'too much' }];
 const FAILED: CallerResult = { ...OK, failures: ERRORS };
-const LOST: CallerResult = { ...OK, lostLeases: ERRORS };
+const LEASE_LOST: CallerResult = { ...OK, lostLeases: ERRORS };
 
 /**
  * Compares one caller's results: on the old build, on the old build slowed down, and on the new.
@@ -28,12 +31,12 @@ describe('a comparison', () => {
     // Name, result on the old build, on the slowed old build, on the new build, and the
     // regressions.
     ['reports a caller that fails only on the new build', OK, OK, FAILED, ['failures']],
-    ['reports a lease that only the new build loses', OK, OK, LOST, ['lostLeases']],
+    ['reports a lease that only the new build loses', OK, OK, LEASE_LOST, ['lostLeases']],
     [
       'reports a newly lost lease, even if calls failed on the old build',
       FAILED,
       FAILED,
-      LOST,
+      LEASE_LOST,
       ['lostLeases'],
     ],
     ['accepts a caller that also fails on the old build', FAILED, OK, FAILED, []],
@@ -48,7 +51,8 @@ describe('a comparison', () => {
     ['accepts a caller that is shed by a queue that shed others on the old build', 'too much', 0],
     ['reports a caller that is shed by another queue', 'too many deletions', 1],
   ])('%s', async (_, reason, expected) => {
-    // The end of the message identifies the queue that shed the call.
+    // The end of the message identifies the queue that shed the call. The second caller is shed
+    // with 'too much' on both builds, and the first one only on the new build.
     const failures = [{ code: 'OVERLOADED', count: 1, firstMessage: `not sent: ${reason}` }];
     const { regressions } = await compareBuilds(
       drawProgram(1),

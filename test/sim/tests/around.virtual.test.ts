@@ -27,6 +27,7 @@ class PinnedCluster {
     const { network } = this.world;
     for (const other of [0, 1, 2]) if (other !== at) network.cut(3 + at, other);
     const client = await this.world.addClient(3 + at);
+    // The simulated client's own connection of the SDK.
     return client['connected']().with({ timeoutMs: 30_000 });
   }
 
@@ -38,6 +39,7 @@ class PinnedCluster {
     }
   }
 
+  /** Makes each link of the node take `ms` in one direction. */
   slowDown(at: number, ms: number): void {
     this.forEachLink(at, (from, to) => this.world.network.slowDown(from, to, ms / LINK_MS));
   }
@@ -53,6 +55,7 @@ class PinnedCluster {
         const beganMs = kernel.nowMs;
         await call(calls++);
         latencies.push(kernel.nowMs - beganMs);
+        // More callers pause longer, so that the total load stays about the same.
         await kernel.sleep(callers * 3);
       }
     };
@@ -170,6 +173,8 @@ test.each([
 ] as const)(
   'a $request settles the $path of a frozen coordinator within $limitMs ms',
   async ({ path, limitMs, options }) => {
+    // A transaction locks its keys with one stage, or, if stages are off, with an intent on each
+    // key.
     if (path === 'intents') withoutStages();
     await withPinnedCluster(async (sim) => {
       const { kernel } = sim.world;
@@ -198,6 +203,7 @@ test.each(['is cut off', 'has a disk that hangs'] as const)(
         while ((await changes.next()).value?.type !== 'put');
       };
       await change();
+      // Let the watching client, on host 3, reach the other nodes too.
       for (const other of [1, 2]) network.uncut(3, other);
       // Within 8 s the SDK connects to all nodes, and each becomes able to continue the watch.
       await sim.latencies(8_000, 1, () => change().then(() => kernel.sleep(500)));
@@ -219,6 +225,7 @@ test('a page of a snapshot does not wait for a frozen node', async () => {
         { ...call, step, snapshotMs, keysOnly: false, valuesAfterMs: 0, timeoutMs: 30_000 },
         sim.node(0).clock.monotonicMs() + 30_000,
       );
+    // `hold` with the time 0 creates a snapshot, and returns its time.
     const { snapshotMs } = (await ask('hold', 0)) as { snapshotMs: number };
     await kernel.sleep(3_000);
     for (const victim of [1, 2]) {
@@ -246,6 +253,7 @@ test('no request takes 100 ms while the other two nodes are cut off in alternati
       FAULTS['is cut off'](sim, victim);
       expect(await longestMs(500)).toBeLessThan(100);
       sim.forEachLink(victim, (from, to) => network.uncut(from, to));
+      // Keep up the load while the node recovers.
       await longestMs(2_000);
     }
   });
@@ -287,10 +295,12 @@ describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
 test('under 1 % of requests are hedged when all links are slow and the coordinator freezes briefly', async () => {
   await withPinnedCluster(async (sim) => {
     const kv = await sim.clientOf(0);
+    // The links of two nodes are all the links among three.
     for (const at of [0, 1]) sim.slowDown(at, 50);
     const calls = Object.values(CALLS).map(([, call]) => call);
     const load = () =>
       sim.latencies(3_000, 30, (i) =>
+        // One request in four is a LINEARIZABLE put. The others are the plain reads of `CALLS`.
         i % 4 === 0 ? kv.put(`m${i}`, 'v', LINEARIZABLE) : calls[i % 3]!(kv, i),
       );
     await load();

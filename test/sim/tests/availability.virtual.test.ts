@@ -1,4 +1,12 @@
 // Checks the three availability laws of availability.ts, and that each detects its planted defects.
+//
+// A law is a guarantee that the simulation checks. Each run injects a fault right after a write,
+// and returns the violations. `survives-lost-write`: all nodes lose power, and one loses its last
+// write. `serves-when-cut-off`: requests at ONE succeed on a node that is cut off.
+// `reads-without-disk`: data can be exported while disks refuse writes, if necessary with a
+// salvage, a scan that repairs nothing. A `MixedWriter` writes the same keys through each of the
+// write protocols (`WRITE_KINDS`). `around(Class, 'method', f)` replaces a method until the test
+// ends, and passes `f` the original method, the arguments and the instance.
 
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { ScanOperation } from '../../../src/coordinator/scans/scan-operation.js';
@@ -68,6 +76,7 @@ describe.each(Object.keys(AVAILABILITY_LAWS) as Law[])('the law %s', (law) => {
     'is violated with the planted defect "%s"',
     async (_, plant) => {
       allowMixedWrites();
+      // Turn off the product's own assertions, so that the law must detect the defect.
       letDefectPassAssertions();
       plant();
       let problems: string[] = [];

@@ -1,3 +1,5 @@
+// Tests the simulation's model of a TCP connection. `received` lists the chunks that have arrived,
+// and `written` the words whose write has completed. `advance` lets virtual time pass.
 import { describe, expect, test } from 'vitest';
 import { ByteStream } from '../world/byte-stream.js';
 import { Kernel } from '../world/kernel.js';
@@ -6,12 +8,13 @@ import { MachineClock, SimProcess } from '../world/process.js';
 import { createStream } from '../world/seed.js';
 
 const WORDS = ['one ', 'two ', 'three ', 'four'];
+const SEED = 1;
 const SEEDS = Array.from({ length: 30 }, (_, i) => i + 1);
 
 /** A stream from machine 0 to machine 1. */
 function open(seed: number, windowBytes = Infinity) {
   const kernel = new Kernel();
-  const network = new Network(kernel, createStream(seed, 'network'), 2, {
+  const network = new Network(kernel, createStream(seed, 'network'), /* hosts */ 2, {
     delayMs: 1,
     grainMs: 0,
     tailChance: 0.2,
@@ -50,7 +53,7 @@ describe('a simulated byte stream', () => {
 
   test("blocks the sender once a paused receiver's window is full, but still delivers pings", async () => {
     // The first two words fill the window.
-    const { stream, received, written, writeAll, advance } = open(1, 8);
+    const { stream, received, written, writeAll, advance } = open(SEED, /* windowBytes */ 8);
     stream.pause();
     writeAll();
     stream.signal(() => received.push('ping'));
@@ -62,7 +65,7 @@ describe('a simulated byte stream', () => {
   });
 
   test('holds its bytes while the link is cut, and delivers them afterwards', async () => {
-    const { network, received, writeAll, advance } = open(1);
+    const { network, received, writeAll, advance } = open(SEED);
     network.cut(0, 1);
     writeAll();
     await advance(5_000);
@@ -75,12 +78,12 @@ describe('a simulated byte stream', () => {
   test.each([0, 0.5, 1])(
     'delivers a prefix and then closes, if it breaks and loses the fraction %d of its chunks',
     async (share) => {
-      const { stream, received, writeAll, advance } = open(1);
+      const { stream, received, writeAll, advance } = open(SEED);
       writeAll();
       stream.break(share, () => received.push('closed'));
       writeAll();
       await advance(100);
-      expect(received).toEqual([...WORDS.slice(0, 4 - 4 * share), 'closed']);
+      expect(received).toEqual([...WORDS.slice(0, WORDS.length * (1 - share)), 'closed']);
     },
   );
 });

@@ -1,5 +1,9 @@
 // The law `call-order`. In the workload `pipelines`, a client makes several calls on one key
 // without awaiting them, and the calls must take effect in the order in which they were made.
+//
+// `run` simulates a cluster with faults for `faultsMs`, and returns the violations of its laws, the
+// guarantees that it checks. `around(Class, 'method', f)` replaces a method until the test ends,
+// and passes `f` the original method, the arguments and the instance.
 
 import { describe, expect, test } from 'vitest';
 import { KeyOrder } from '../../../src/client/requests/ordering/key-order.js';
@@ -26,6 +30,7 @@ async function lawsBroken(seed: number, faults: FaultName[]): Promise<Law[]> {
     workloads: ['pipelines'],
   } as const;
   const { violations, isVoid } = await run({ ...options, shape: SHAPE, faults });
+  // A void run has too few successful operations to prove anything.
   expect(isVoid).toBe(false);
   return lawsOf(violations);
 }
@@ -59,6 +64,7 @@ describe('with pipelined calls on one key', () => {
   });
 
   test('the planted defect "a LINEARIZABLE write is ordered only by its stamp" violates call-order', async () => {
+    // Treat every write as a plain one, which its stamp orders, so that it waits for no other.
     around(KeyOrder, 'addWrite', (add, [write]) =>
       add(Object.defineProperty(write, 'writeKind', { value: 'stamped' })),
     );

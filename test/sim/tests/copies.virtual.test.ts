@@ -1,5 +1,8 @@
 // Runs the faults of world/copies.ts, in which data folders are copied, old machines return, or
 // volumes are mounted late. Ordinary runs do not draw these faults.
+//
+// A law is a guarantee that the simulation checks. Spare nodes are machines that can join the
+// cluster during a run.
 
 import { expect, test } from 'vitest';
 import type { FaultName } from '../world/faults.js';
@@ -16,7 +19,7 @@ test.each<[fault: FaultName, otherFaults: FaultName[], spares: number]>([
 ])(
   'all laws hold under the fault %s, combined with %j and %i spare nodes',
   async (fault, otherFaults, spares) => {
-    let count = 0;
+    let injections = 0;
     for (const seed of SEEDS) {
       const { violations, faults } = await run({
         seed,
@@ -26,8 +29,8 @@ test.each<[fault: FaultName, otherFaults: FaultName[], spares: number]>([
         shape: { spares, replication: 3, upgrades: false, thinkMs: 400, faultGapMs: 400 },
       });
       expect(violations.map(({ law, problem }) => `seed ${seed}, ${law}: ${problem}`)).toEqual([]);
-      count += faults[fault] ?? 0;
+      injections += faults[fault] ?? 0;
     }
-    expect(count).toBeGreaterThan(0);
+    expect(injections).toBeGreaterThan(0);
   },
 );

@@ -1,3 +1,6 @@
+// Checks that the simulation can find bugs. For each defect, `findDefects` plants it and tries
+// seeds until a run violates one of the laws (checked guarantees) that the defect names. `caughtAt`
+// has an entry for each defect that was detected.
 import { expect, test } from 'vitest';
 import { DEFECTS } from '../defects/defects.js';
 import { findDefects } from './find-defects.js';

@@ -13,6 +13,7 @@ function newDisk(seed = 1): SimDisk {
   return new SimDisk(createStream(seed, 'disk'), { syncMs: 1, readMs: 1, walkMs: 1, openMs: 1 });
 }
 
+// The tests that every implementation of the store must pass.
 describeStore('the simulated store', () => newDisk().opener(AT_ONCE).open());
 
 function put(store: Store, key: string, sync: boolean): Promise<void> {
@@ -33,11 +34,12 @@ describe('a simulated disk', () => {
     for (let seed = 1; seed <= 40; seed++) {
       const disk = newDisk(seed);
       const store = await disk.opener(AT_ONCE).open();
-      await put(store, 'a', true);
-      await put(store, 'b', false);
-      await put(store, 'c', false);
-      void put(store, 'd', true);
-      disk.crash(true);
+      await put(store, 'a', /* sync */ true);
+      await put(store, 'b', /* sync */ false);
+      await put(store, 'c', /* sync */ false);
+      // This write is still in flight at the crash.
+      void put(store, 'd', /* sync */ true);
+      disk.crash(/* powerLoss */ true);
       outcomes.add(keysOn(disk));
     }
     expect([...outcomes].sort()).toEqual(['a', 'ab', 'abc', 'abcd']);
@@ -48,9 +50,9 @@ describe('a simulated disk', () => {
     for (let seed = 1; seed <= 20; seed++) {
       const disk = newDisk(seed);
       const store = await disk.opener(AT_ONCE).open();
-      await put(store, 'a', false);
-      void put(store, 'b', true);
-      disk.crash(false);
+      await put(store, 'a', /* sync */ false);
+      void put(store, 'b', /* sync */ true);
+      disk.crash(/* powerLoss */ false);
       outcomes.add(keysOn(disk));
     }
     expect([...outcomes].sort()).toEqual(['a', 'ab']);
@@ -63,7 +65,7 @@ describe('a simulated disk', () => {
       const batch = store.batch();
       for (const key of ['a', 'b', 'c']) batch.put(Buffer.from(key), Buffer.from('1'));
       void batch.commit({ sync: true });
-      disk.crash(true);
+      disk.crash(/* powerLoss */ true);
       expect(['', 'abc']).toContain(keysOn(disk));
     }
   });
@@ -75,9 +77,9 @@ describe('a simulated disk', () => {
       const opener = disk.opener(AT_ONCE);
       const store = await opener.open();
       disk.failureChance = 1;
-      await expect(put(store, 'a', true)).rejects.toThrow(StoreError);
+      await expect(put(store, 'a', /* sync */ true)).rejects.toThrow(StoreError);
       disk.failureChance = 0;
-      await expect(put(store, 'b', true)).rejects.toThrow(StoreError);
+      await expect(put(store, 'b', /* sync */ true)).rejects.toThrow(StoreError);
       expect(await store.get(Buffer.from('a'))).toBeUndefined();
       await store.close();
       await opener.open();
@@ -92,9 +94,9 @@ describe('a simulated disk', () => {
     const store = await opener.open();
     await expect(opener.open()).rejects.toMatchObject({ reason: 'locked' });
     disk.full = true;
-    await expect(put(store, 'a', true)).rejects.toMatchObject({ reason: 'full' });
+    await expect(put(store, 'a', /* sync */ true)).rejects.toMatchObject({ reason: 'full' });
     expect(await opener.hasSpaceToOpen()).toBe(false);
-    disk.crash(false);
+    disk.crash(/* powerLoss */ false);
     await expect(opener.open()).rejects.toMatchObject({ reason: 'full' });
     disk.full = false;
     await opener.open();
@@ -103,22 +105,23 @@ describe('a simulated disk', () => {
   test('can flip a bit of a value, and lists the key as damaged until it is written again', async () => {
     const disk = newDisk();
     const store = await disk.opener(AT_ONCE).open();
-    await put(store, 'a', true);
+    await put(store, 'a', /* sync */ true);
     expect(Buffer.from(disk.flipBit(() => true)?.[0] ?? []).toString()).toBe('a');
     expect(Buffer.from((await store.get(Buffer.from('a'))) ?? []).toString()).not.toBe('1');
     expect(disk.flippedKeys()).toHaveLength(1);
+    // The only key is already damaged, so there is nothing left to flip.
     expect(disk.flipBit(() => true)).toBeUndefined();
-    await put(store, 'a', true);
+    await put(store, 'a', /* sync */ true);
     expect(disk.flippedKeys()).toHaveLength(0);
   });
 
   test('can be restored from a backup, or emptied', async () => {
     const disk = newDisk();
     const store = await disk.opener(AT_ONCE).open();
-    await put(store, 'a', true);
+    await put(store, 'a', /* sync */ true);
     const backup = disk.backup();
-    await put(store, 'b', true);
-    disk.crash(false);
+    await put(store, 'b', /* sync */ true);
+    disk.crash(/* powerLoss */ false);
     disk.restore(backup);
     expect(keysOn(disk)).toBe('a');
     disk.restore();

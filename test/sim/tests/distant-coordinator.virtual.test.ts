@@ -1,3 +1,5 @@
+// A `Scene` is a simulated cluster of three nodes. Here its hook for planted defects only observes
+// which links carry commits.
 import { expect, test } from 'vitest';
 import { PING_INTERVAL_MS, ROUND_TRIP_SAMPLES } from '../../../src/client/connection/tuning.js';
 import type { Link } from '../../../src/io/messages/link.js';
@@ -17,7 +19,7 @@ function countCoordinators(
   disturb: (world: World, coordinator: SimNode) => Promise<void>,
 ): Promise<number> {
   const links = new Set<Link>();
-  const scene = new Scene(1, {
+  const scene = new Scene(/* seed */ 1, {
     name: 'records where commits go',
     linker: (linker) =>
       wrapLinker(linker, (call, link) => {
@@ -33,6 +35,7 @@ function countCoordinators(
       for (const to of world.nodes) world.network.delay(from.host, to.host, 80);
     const done = new AbortController();
     const callers = ['a', 'b', 'c', 'd'].map(async (prefix, index) => {
+      // Stagger the callers.
       await world.kernel.sleep(40 * index);
       for (let n = 0; !done.signal.aborted; n++)
         await kv.transaction().put(`${prefix}${n}`, 'v').commit();
@@ -49,6 +52,7 @@ test('the SDK moves its commits to another coordinator if the first becomes dist
   const count = await countCoordinators(async (world, coordinator) => {
     // The hosts after those of the nodes are the clients'.
     for (const host of world.hosts().slice(world.nodes.length))
+      // Add 30 ms to the coordinator's responses.
       world.network.delay(coordinator.host, host, 30);
     await world.kernel.sleep(SAMPLING_MS);
   });

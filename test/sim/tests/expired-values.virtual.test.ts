@@ -1,4 +1,7 @@
 // Replicas replace expired values with tombstones in the background. These runs make that frequent.
+//
+// `run` simulates a cluster under faults, and returns the violations of its laws, the guarantees
+// that it checks. The seed draws whatever the options leave open.
 
 import { expect, test, vi } from 'vitest';
 import { ExpiredValues } from '../../../src/replica/tombstones/expired-values.js';
@@ -15,6 +18,7 @@ function nameKeys(prefix: string, count: number): string[] {
 function optionsFor(seed: number, replication: number): SimRunOptions {
   const upkeep = { ...drawShape({ seed }).upkeep, horizonEveryMs: 300, horizonLagMs: 1_500 };
   const keys = nameKeys('key/', 100);
+  // The keys of the LINEARIZABLE workloads.
   const roundKeys = [...nameKeys('lin/', 30), ...nameKeys('mix/', 30)];
   const faults = { faultGapMs: 400, faultsAtOnce: 3, faultLastsMs: [1_000, 8_000] };
   return { seed, nodes: replication, shape: { replication, upkeep, keys, roundKeys, ...faults } };
@@ -24,6 +28,7 @@ test.each([3, 4, 6, 9])(
   'all laws hold while %i replicas replace expired values under faults',
   async (replication) => {
     using replace = vi.spyOn(ExpiredValues.prototype, 'replace');
+    // The seeds are derived from `replication`, so that each test has its own.
     const runs: SimRunOptions[] = [
       {
         ...optionsFor(replication, replication),
@@ -43,7 +48,7 @@ test.each([3, 4, 6, 9])(
 
 test('the planted defect "values are replaced before they expire" violates the law of expiry', async () => {
   const { violations } = await run({
-    ...optionsFor(1, 3),
+    ...optionsFor(/* seed */ 1, /* replication */ 3),
     workloads: ['expiring'],
     faults: ['crash'],
     defect: {

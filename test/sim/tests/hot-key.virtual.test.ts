@@ -1,5 +1,11 @@
 // Many callers make LINEARIZABLE requests on one key, so the coordinator batches them into shared
 // Paxos rounds. These tests cover throughput, fairness, failover and the versions of such requests.
+//
+// A law is a guarantee that the simulation checks. The law `version-order` requires that versions
+// follow the order in which writes took effect. `around(Class, 'method', f)` replaces a method
+// until the test ends, and passes `f` the original method, the arguments and the instance.
+// `letDefectPassAssertions` turns off the product's own assertions, so that a law must detect a
+// planted defect.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv, KvError } from '../../../src/index.js';
@@ -92,11 +98,11 @@ test.each([
       let [nextConnection, begun, ended, successes] = [0, 0, 0, 0];
       const call = () => work(kvs[nextConnection++ % connections] as Kv<string>);
       // Warm up, and then measure the peak rate.
-      await measureRate(world, 1, 2_000, call);
-      const capacity = await measureRate(world, callers, 3_000, call);
+      await measureRate(world, /* callers */ 1, 2_000, call);
+      const peakRate = await measureRate(world, callers, 3_000, call);
       for (let ms = STEP_MS; ms <= OVERLOAD_MS; ms += STEP_MS) {
         if (ms === WARM_UP_MS) successes = 0;
-        for (; begun < (ms * load * capacity) / 1_000; begun++) {
+        for (; begun < (ms * load * peakRate) / 1_000; begun++) {
           void call()
             .then(
               () => successes++,
@@ -106,7 +112,7 @@ test.each([
         }
         await kernel.sleep(STEP_MS);
       }
-      expect((successes * 1_000) / (OVERLOAD_MS - WARM_UP_MS)).toBeGreaterThan(0.7 * capacity);
+      expect((successes * 1_000) / (OVERLOAD_MS - WARM_UP_MS)).toBeGreaterThan(0.7 * peakRate);
       // Every call must end by its timeout.
       await kernel.sleep(DEFAULT_TIMEOUT_MS + 100);
       expect(ended).toBe(begun);
@@ -127,8 +133,10 @@ describe.each(['the same', 'another'])('through %s coordinator', (which) => {
         }
         const zone = which === 'another' ? 'z2' : 'z1';
         const [nearRate, farRate] = await Promise.all([
-          measureRate(world, 16, 2_000, () => put(near?.with({ zone: 'z1' }) as Kv<string>)),
-          measureRate(world, 1, 2_000, () => put(far?.with({ zone }) as Kv<string>)),
+          measureRate(world, /* callers */ 16, 2_000, () =>
+            put(near?.with({ zone: 'z1' }) as Kv<string>),
+          ),
+          measureRate(world, /* callers */ 1, 2_000, () => put(far?.with({ zone }) as Kv<string>)),
         ]);
         expect(nearRate).toBeGreaterThan(200);
         // A write of the distant client takes less than three of its round trips.
@@ -184,12 +192,14 @@ describe('when the coordinator of a hot key freezes', () => {
   );
 
   test('no put fails', async () => {
-    expect(await failuresAfterFreeze(12, 600, put)).toEqual([]);
+    expect(await failuresAfterFreeze(/* connections */ 12, /* callers */ 600, put)).toEqual([]);
   });
 
   test('the planted defect "the key stores no writer tables" makes writes fail', async () => {
+    // Writer tables let a new coordinator recognize retries that the key's deduplication table no
+    // longer lists.
     around(WriterTables, 'encode', () => new Uint8Array());
-    expect(await failuresAfterFreeze(4, 256)).toContain('REFUSED');
+    expect(await failuresAfterFreeze(/* connections */ 4, /* callers */ 256)).toContain('REFUSED');
   });
 });
 
@@ -197,6 +207,7 @@ async function lawsBroken(seed: number, faults?: FaultName[]): Promise<Law[]> {
   const options = { seed, nodes: 3, clients: 5, faultsMs: 1_000, workloads: ['one-key'] } as const;
   const shape = { ...DATA_CENTER, thinkMs: 1, skewMs: 0, upgrades: false };
   const { violations, isVoid } = await run({ ...options, shape, ...(faults && { faults }) });
+  // A void run has too few successful operations to prove anything.
   expect(isVoid).toBe(false);
   return lawsOf(violations);
 }
@@ -208,7 +219,9 @@ describe('when requests of all kinds share the rounds of one key', () => {
 
   test('the planted defect "two additions share a version that a read has seen" violates version-order', async () => {
     letDefectPassAssertions();
-    // The defect ignores markExposed for reads. Only writes call peekNext, which tells them apart.
+    // `markExposed` notes that a request has seen a version, so that no later write may share that
+    // version. The defect skips this for reads. Only writes call `peekNext` first, which tells them
+    // apart.
     let isWrite = false;
     around(BatchVersions, 'peekNext', (next, given) => {
       isWrite = true;
@@ -229,7 +242,7 @@ describe('when requests of all kinds share the rounds of one key', () => {
     around(BatchVersions, 'markUsed', (use, [version]) =>
       version === undefined ? use(version) : undefined,
     );
-    expect(await lawsBroken(2, [])).toEqual(['version-order']);
+    expect(await lawsBroken(/* seed */ 2, /* faults */ [])).toEqual(['version-order']);
   });
 
   test('the planted defect "a write gets a stamp that is too old" violates version-order', async () => {
@@ -238,6 +251,6 @@ describe('when requests of all kinds share the rounds of one key', () => {
       const version = next(...given);
       return version && { ...version, wallMs: version.wallMs - 100 };
     });
-    expect(await lawsBroken(2, [])).toContain('version-order');
+    expect(await lawsBroken(/* seed */ 2, /* faults */ [])).toContain('version-order');
   });
 });

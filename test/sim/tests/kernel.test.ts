@@ -7,7 +7,13 @@ import { MachineClock, SimProcess } from '../world/process.js';
 import { createStream } from '../world/seed.js';
 
 function createProcess(kernel: Kernel): SimProcess {
-  return new SimProcess(kernel, 'n1', 0, new MachineClock(kernel, 500), createStream(1, 'n1'));
+  return new SimProcess(
+    kernel,
+    'n1',
+    /* host */ 0,
+    new MachineClock(kernel, 500),
+    createStream(1, 'n1'),
+  );
 }
 
 describe('virtual time', () => {
@@ -30,7 +36,7 @@ describe('virtual time', () => {
         const order: number[] = [];
         await kernel.run(async () => {
           for (const [i, delayMs] of asked.entries()) {
-            kernel.schedule(delayMs, undefined, () => order.push(i));
+            kernel.schedule(delayMs, /* owner */ undefined, () => order.push(i));
           }
           await kernel.sleep(10);
         });
@@ -51,8 +57,8 @@ describe('virtual time', () => {
       order.push('promises');
     };
     await kernel.run(async () => {
-      kernel.schedule(1, undefined, () => void chain());
-      kernel.schedule(1, undefined, () => order.push('next event'));
+      kernel.schedule(1, /* owner */ undefined, () => void chain());
+      kernel.schedule(1, /* owner */ undefined, () => order.push('next event'));
       await kernel.sleep(2);
     });
     expect(order).toEqual(['promises', 'next event']);
@@ -62,7 +68,7 @@ describe('virtual time', () => {
     await expect(new Kernel().run(() => new Promise(() => {}))).rejects.toThrow('nothing is left');
     const kernel = new Kernel();
     const throwing = kernel.run(async () => {
-      kernel.schedule(1, undefined, () => {
+      kernel.schedule(1, /* owner */ undefined, () => {
         throw new Error('from an event');
       });
       await kernel.sleep(2);
@@ -81,7 +87,7 @@ describe('a simulated process', () => {
       process.timers.after(15, () => done.push('after'));
       process.timers.every(20, () => done.push('every'));
       await kernel.sleep(10);
-      process.kill(false);
+      process.kill(/* lostInFlight */ false);
       process.timers.turn(() => done.push('turn'));
       await kernel.sleep(100);
     });
@@ -112,7 +118,7 @@ describe('a simulated process', () => {
     const done: number[] = [];
     await kernel.run(async () => {
       for (let i = 1; i <= 5; i++) process.timers.after(i, () => done.push(i));
-      process.afterEvents(3, () => process.kill(false));
+      process.afterEvents(3, () => process.kill(/* lostInFlight */ false));
       await kernel.sleep(10);
     });
     expect(done).toEqual([1, 2]);
@@ -128,9 +134,11 @@ describe('a simulated clock', () => {
       const startMs = clock.wallMs();
       await kernel.sleep(100);
       expect(clock.wallMs() - startMs).toBe(100);
+      // From 40 ms ahead to 5,000 ms behind is a jump of -5,040 ms.
       clock.setSkew(-5_000);
       expect(clock.wallMs() - startMs).toBe(100 - 5_040);
       expect(clock.monotonicMs()).toBe(600);
+      // The next 100 ms count as 150 ms, so the clock gains 50 ms.
       clock.setRate(1.5);
       await kernel.sleep(100);
       expect(clock.monotonicMs()).toBe(750);
@@ -148,6 +156,7 @@ function draw(seed: number, name: string): number[] {
 describe('a random stream', () => {
   test('repeats for the same seed and name, and differs if either differs', () => {
     expect(draw(1, 'a')).toEqual(draw(1, 'a'));
+    // The last seed differs from 1 only above its lowest 32 bits.
     const others = [draw(1, 'a'), draw(2, 'a'), draw(1, 'b'), draw(2 ** 40 + 1, 'a')];
     expect(new Set(others.map(String)).size).toBe(4);
   });

@@ -1,5 +1,9 @@
 // The law `later-write-wins`. In the workload `write-pairs`, a client writes a key through one API,
 // sees the write succeed, and writes the key again. The second write must win despite clock skew.
+//
+// `run` simulates a cluster, and returns the violations of its laws, the guarantees that it checks.
+// `EARLIER_WRITES` has the APIs for the first write. `around(Class, 'method', f)` replaces a method
+// until the test ends, and passes `f` the original method, the arguments and the instance.
 
 import { describe, expect, test } from 'vitest';
 import { Connection } from '../../../src/client/connection/connection.js';
@@ -31,12 +35,14 @@ async function findViolations(seed: number, faults: FaultName[]): Promise<readon
     workloads: ['write-pairs'],
   } as const;
   const { violations, isVoid } = await run({ ...options, shape: SHAPE, faults });
+  // A void run has too few successful operations to prove anything.
   expect(isVoid).toBe(false);
   return violations;
 }
 
 describe('a write that follows a successful write of the same connection', () => {
   test('wins, whichever API made the first write', async () => {
+    // Record which APIs the run really used for a first write.
     const judged = new Set<string>();
     around(WritePairs, 'judge', (judge, _, { pairs }) => {
       for (const { earlier } of pairs) judged.add(earlier);
@@ -51,6 +57,8 @@ describe('a write that follows a successful write of the same connection', () =>
   });
 
   test('loses with the planted defect "the clock ignores the response to an outcome query"', async () => {
+    // `observe` advances the client's clock past a version. Skip it while the SDK handles the
+    // response to its query whether an earlier write took effect.
     let isQuery = false;
     around(Connection, 'observe', (observe, [version]) => (isQuery ? undefined : observe(version)));
     around(OutcomeQuery, 'onResponse', (onResponse, given) => {

@@ -1,6 +1,10 @@
 // Tests the checker on small, made-up histories. Each test gives it histories that satisfy a law
 // and histories that violate the law. The checker takes what clients saw (the history) and what the
 // disks held (the evidence). Times are in ms, and versions are strings that sort like real ones.
+//
+// A law is a guarantee that the checker verifies, and each test's name begins with its law. The two
+// numbers after an operation are the times of its call and its return. The status `unknown` means
+// that a write may have taken effect, and `fail` that the client was told it had not.
 
 import { describe, expect, test } from 'vitest';
 import { formatVersion } from '../../../src/core/records/version.js';
@@ -68,23 +72,29 @@ function evidence(
 ): Evidence {
   return {
     keys: ['k'],
+    // The keys that LINEARIZABLE requests write.
     roundKeys: [],
     replicasOf: () => REPLICAS,
     stored: everStored,
     stampsOf: new Map(),
     settledMs: Infinity,
+    // What each node holds at the end.
     copies: new Map(
       REPLICAS.map(({ node }) => [node, new Map(held === undefined ? [] : [['k', held]])]),
     ),
+    // For each key, the highest version that tombstone GC has dropped.
     dropped: new Map(),
     behindHorizons: [],
     wrongTrees: [],
     everDamaged: new Set(),
     damaged: new Set(),
+    // The versions that nodes took from their own clocks, in order.
     nodeStamps: [],
+    // False if a clock was ever off by more than the allowed drift.
     clocksSane: true,
     startWallMs: 1_000,
     clockErrorMs: 5,
+    // Whether a disk was emptied, or restored to an older state.
     forgot: false,
     ...rest,
   };
@@ -126,6 +136,7 @@ describe('the checker', () => {
   });
 
   test('no-lost-writes: a round may store a tombstone for an absent key, but not over a value', () => {
+    // `isAbsence` marks a tombstone that a round stored because it found no record.
     const absence = { ...stored('3', undefined), ballot: '4', isAbsence: true };
     const read = entry('get', 5, 6, { version: '3' });
     expect(lawsBroken([read], evidence(absence, [absence]))).toEqual([]);
@@ -147,6 +158,7 @@ describe('the checker', () => {
   });
 
   test('no-lost-writes: when a write is acknowledged, as many disks must hold it as its level requires', () => {
+    // `holders` is the number of disks that had the write when it was acknowledged.
     expect(lawsBroken([{ ...putA, holders: 1 }], evidence(A, [A]))).toEqual(['no-lost-writes']);
     expect(lawsBroken([{ ...putA, holders: 1, level: 'ONE' }], evidence(A, [A]))).toEqual([]);
   });
@@ -235,6 +247,7 @@ describe('the checker', () => {
     ]);
     expect(lawsBroken([putA], evidence(A, [A], { copies }))).toEqual(['equal-replicas']);
     expect(lawsBroken([putA], evidence(A, [A], { copies, damaged: new Set(['k']) }))).toEqual([]);
+    // n4 is not a replica of the key, so it must not hold a copy.
     const stray = new Map([...evidence(A, [A]).copies, ['n4', new Map([['k', A]])]]);
     expect(lawsBroken([putA], evidence(A, [A], { copies: stray }))).toEqual(['equal-replicas']);
   });
@@ -256,7 +269,7 @@ describe('the checker', () => {
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: [first, lower] }))).toEqual([
       'unique-versions',
     ]);
-    // A lower stamp is allowed if the wall clock was set back by more than stamps may be ahead.
+    // A lower stamp is allowed if the wall clock was set back by seconds.
     const afterSetBack = [first, { ...lower, wallMs: 1_000 }];
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: afterSetBack }))).toEqual([]);
     // A client's stamp must exceed its own earlier stamps, unless a clock was far off.
@@ -347,6 +360,7 @@ describe('the checker', () => {
       found: [{ key: 'lin/0', version: '2', value: 'v2' }],
     });
     expect(lawsBroken([read(3, '3'), scan], seen)).toEqual(['monotonic-reads']);
+    // A read may find no record at all only if tombstone GC has dropped a newer one.
     const gone = entry('get', 5, 6, { key: 'lin/0', version: '' });
     expect(
       lawsBroken([read(3, '3'), gone], { ...seen, dropped: new Map([['lin/0', '4']]) }),
@@ -363,6 +377,8 @@ describe('the checker', () => {
     const found = (call: number, returned: number) =>
       entry('get', call, returned, { value: 'a', version });
     const gone = (call: number, returned: number) => entry('get', call, returned, { version });
+    // So a get that begins before 35 ms may find the value, and one that returns at 25 ms or later
+    // may miss it. The run began at the wall time 1,000.
     expect(lawsBroken([put, found(3, 34), gone(35, 36)], seen)).toEqual([]);
     expect(lawsBroken([put, found(34, 60), gone(24, 25)], seen)).toEqual([]);
     expect(lawsBroken([put, found(35, 36)], seen)).toEqual(['expiry']);

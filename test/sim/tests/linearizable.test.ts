@@ -51,18 +51,24 @@ describe('the linearizability checker', () => {
     // A write with an unknown outcome explains a read long afterwards.
     const late = [write('a', 1, FOREVER), write('b', 2, 3), read('b', 4, 5), read('a', 6, 7)];
     expect(verdictOf(late)).toBe('linearizable');
-    expect(verdictOf([cas(undefined, 'a', true, 1, 2), cas('a', 'b', true, 1, 2)])).toBe(
-      'linearizable',
-    );
+    expect(
+      verdictOf([
+        cas(undefined, 'a', /* swapped */ true, 1, 2),
+        cas('a', 'b', /* swapped */ true, 1, 2),
+      ]),
+    ).toBe('linearizable');
   });
 
   test('rejects a history that no order explains', () => {
     expect(verdictOf([write('a', 1, 2), read(undefined, 3, 4)])).toBe('illegal');
     expect(verdictOf([write('a', 1, 8), read('a', 2, 3), read(undefined, 4, 5)])).toBe('illegal');
     expect(verdictOf([read('a', 1, 2), write('a', 3, 4)])).toBe('illegal');
-    const twice = [cas(undefined, 'a', true, 1, 2), cas(undefined, 'b', true, 1, 2)];
+    const twice = [
+      cas(undefined, 'a', /* swapped */ true, 1, 2),
+      cas(undefined, 'b', /* swapped */ true, 1, 2),
+    ];
     expect(verdictOf(twice)).toBe('illegal');
-    expect(verdictOf([write('a', 1, 2), cas('a', 'b', false, 3, 4)])).toBe('illegal');
+    expect(verdictOf([write('a', 1, 2), cas('a', 'b', /* swapped */ false, 3, 4)])).toBe('illegal');
   });
 
   test('reports undecided when it reaches its limit of states', () => {
@@ -70,15 +76,17 @@ describe('the linearizability checker', () => {
       write(`${i}`, 1, 100),
       read(`${i}`, 2, 101),
     ]);
-    const all = [...calls.flat(), read('none', 102, 103)];
-    expect(verdictOf(all, 100)).toBe('undecided');
+    const all = [...calls.flat(), read('never written', 102, 103)];
+    expect(verdictOf(all, /* maxStates */ 100)).toBe('undecided');
     expect(verdictOf(all)).toBe('illegal');
   });
 
   test('decides a history with dozens of writes of unknown outcome, whether or not they are read', () => {
     const unknownWrites = Array.from({ length: 40 }, (_, i) => write(`open ${i}`, i, FOREVER));
+    // A chain of compare-and-sets of unknown outcome. The first expects `k49`, the last known
+    // write, and each of the others expects the value of its predecessor.
     const swaps = Array.from({ length: 40 }, (_, i) => ({
-      ...cas(i === 0 ? 'k49' : `swap ${i - 1}`, `swap ${i}`, false, 50 + i, FOREVER),
+      ...cas(i === 0 ? 'k49' : `swap ${i - 1}`, `swap ${i}`, /* swapped */ false, 50 + i, FOREVER),
     }));
     const known = Array.from({ length: 50 }, (_, i) => [
       write(`k${i}`, 100 + 4 * i, 101 + 4 * i),
@@ -92,6 +100,7 @@ describe('the linearizability checker', () => {
       ...unknownWrites.map(({ value }, i) => read(value, 500 + 2 * i, 501 + 2 * i)),
     ];
     expect(verdictOf([...calls, ...seen])).toBe('linearizable');
+    // None of the overwritten values can be read again.
     expect(verdictOf([...calls, ...seen, read('k0', 900, 901)])).toBe('illegal');
     expect(verdictOf([...calls, ...seen, read('open 3', 900, 901)])).toBe('illegal');
     expect(verdictOf([...calls, ...seen, read('swap 7', 900, 901)])).toBe('illegal');

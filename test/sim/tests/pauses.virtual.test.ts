@@ -1,6 +1,12 @@
 // The law `no-pause`: one slow node of three must not hold up requests, because the SDK and the
 // coordinators hedge. They must also not hedge without need. pauses.ts has the faults and the
 // bounds.
+//
+// A `Scene` is a simulated cluster of three nodes, and `CALLER` and `WRITER` are the hosts of its
+// clients. `SILENCES` are the faults that make a node stop responding, and `SLOWDOWNS` add 200 ms
+// to its round trips. `KINDS` has each kind of request with its latency bound. `timeRequests` times
+// steady requests before and during a fault, and `checkPauses` reports those that failed or
+// exceeded their bound.
 
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -84,7 +90,7 @@ describe('under 1 % of requests are hedged', () => {
 
   /** Has 16 callers make the requests, and calls `midway` after a quarter. Counts the hedges. */
   function countHedges(request: Request, midway: (scene: Scene) => void, connections = 1) {
-    const scene = new Scene(1);
+    const scene = new Scene(/* seed */ 1);
     return scene.play(async (first) => {
       const kvs = [first];
       while (kvs.length < connections) kvs.push(await scene.connect(CALLER));
@@ -132,12 +138,14 @@ describe('under 1 % of requests are hedged', () => {
   });
 
   test('when many connections change one key', async () => {
-    expect(await countHedges(hotKeyPut, () => {}, 16)).toBeLessThan(REQUESTS / 100);
+    expect(await countHedges(hotKeyPut, () => {}, /* connections */ 16)).toBeLessThan(
+      REQUESTS / 100,
+    );
   });
 });
 
 test('a long wait for a lock causes no hedge, and makes no node count as lagging', async () => {
-  const scene = new Scene(1);
+  const scene = new Scene(/* seed */ 1);
   await scene.play(async (kv) => {
     const lock = await (await scene.connect(WRITER)).lock('job');
     const waiting = kv.lock('job');
@@ -152,7 +160,7 @@ test('a long wait for a lock causes no hedge, and makes no node count as lagging
 test.each([0, 1, 2])(
   'a waiter gets a lock at once, and a connection closes at once, with node %i frozen',
   async (node) => {
-    const scene = new Scene(1);
+    const scene = new Scene(/* seed */ 1);
     const { kernel, nodes } = scene.world;
     await scene.play(async (kv) => {
       const lock = await (await scene.connect(WRITER)).lock('job');
@@ -174,10 +182,11 @@ test.each([0, 1, 2])(
 test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) % 3])))(
   'a busy watch stays within its bound when node %i is cut off, although node %i was frozen before',
   async (cut, frozen) => {
-    const scene = new Scene(1);
+    const scene = new Scene(/* seed */ 1);
     const { world } = scene;
     const { kernel, nodes } = world;
     await scene.play(async (kv) => {
+      // `change` writes a key, and waits until the watch delivers the write.
       const change = await KINDS.watch.caller(kv, scene);
       let index = 0;
       const longestIn = async (forMs: number): Promise<number> => {
@@ -190,6 +199,7 @@ test.each([0, 1, 2].flatMap((cut) => [1, 2].map((after) => [cut, (cut + after) %
         }
         return longestMs;
       };
+      // Keep the watch busy before, during and after the freeze. Only the last phase is judged.
       await longestIn(2_500);
       nodes[frozen]?.pause();
       await longestIn(1_900);
@@ -207,6 +217,8 @@ test.each([
 ])(
   'a commit whose $path are lost between the nodes does not block the next commit of its keys',
   async ({ path, firstResult }) => {
+    // Calls between nodes are lost for 100 ms. A staged commit still succeeds, whereas a commit
+    // through intents times out. The second commit must succeed in both cases.
     if (path === 'intents') withoutStages();
     let isLosing = false;
     const defect: Defect = {
@@ -217,7 +229,7 @@ test.each([
           prepare: (call, slot) => (isLosing ? undefined : peer.prepare(call, slot)),
         }),
     };
-    const scene = new Scene(1, defect);
+    const scene = new Scene(/* seed */ 1, defect);
     const { kernel } = scene.world;
     await scene.play(async (kv) => {
       const commit = () =>
@@ -231,13 +243,14 @@ test.each([
 );
 
 test('256 concurrent commits all end within their bound when any one node freezes', async () => {
-  const scene = new Scene(1);
+  const scene = new Scene(/* seed */ 1);
   const { kernel, nodes } = scene.world;
   await scene.play(async (kv) => {
     for (const node of nodes) {
       const commits = Array.from({ length: 256 }, (_, i) =>
         kv.transaction().put(`a${i}`, 'v').put(`b${i}`, 'v').commit(),
       );
+      // Freeze the node while the commits are in flight.
       await kernel.sleep(2);
       node.pause();
       const frozenMs = kernel.nowMs;

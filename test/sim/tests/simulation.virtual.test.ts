@@ -1,3 +1,6 @@
+// Tests the simulation itself. `run` simulates a cluster with faults for `faultsMs`, and returns
+// the violations of its laws, the guarantees that it checks. `traceHash` is a hash of all events of
+// a run. A `Defect` plants a bug in the nodes or clients.
 import { describe, expect, test, vi } from 'vitest';
 import { takeFailedAssertions } from '../../support/assertions.js';
 import type { Defect } from '../defects/defect.js';
@@ -33,6 +36,7 @@ describe('the checker', () => {
   });
 
   test('reports two writers with the same id under unique-versions, and not under equal-replicas', async () => {
+    // Gives clients the same writer id, so that different writes can get the same version.
     const clones = { name: 'clones', linker: cloneWriters };
     const result = await run({ seed: 1, faultsMs: 5_000, defect: clones });
     const laws = lawsOf(result.violations);
@@ -41,6 +45,7 @@ describe('the checker', () => {
   });
 });
 
+// Each scenario has the options and seeds of runs that are kept as regression tests.
 describe('all laws hold in the regression scenario:', () => {
   for (const { name, options, seeds } of SCENARIOS) {
     test(name, async () => {

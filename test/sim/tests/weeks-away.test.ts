@@ -1,4 +1,7 @@
 // A deleted key must stay deleted when a node returns weeks later with the key's old value.
+//
+// The simulated client's `put` and `delete` return a version if they succeed, and its `get` returns
+// '' if the key has no record. `world.disagreement()` is '' once all replicas are equal.
 
 import { expect, test } from 'vitest';
 import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
@@ -36,7 +39,7 @@ async function withCluster(
     await until(world, () =>
       world.nodes.every(({ node }) => node?.replica.servingState.state === 'serving'),
     );
-    await body(world, await world.addClient(3));
+    await body(world, await world.addClient(/* host */ 3));
   });
   expect(world.problems).toEqual([]);
 }
@@ -67,7 +70,7 @@ test('a tombstone is kept for a node that is down for weeks, so its return does 
   await withCluster(async (world, client) => {
     const away = world.nodes[2] as World['nodes'][number];
     expect(await client.put(KEY, { level: 'ALL' })).toBeDefined();
-    away.crash(false);
+    away.crash(/* powerLoss */ false);
     expect(await client.delete(KEY, QUORUM)).toBeDefined();
     await letWeeksPass(world);
     // n3 still has the value, so n1 and n2 keep the tombstone.
@@ -86,7 +89,7 @@ test('restoring a folder from before a delete does not revive the key, even afte
     expect(await client.delete(KEY, QUORUM)).toBeDefined();
     await letWeeksPass(world);
     await until(world, () => holders(world).length === 0);
-    restored.crash(false);
+    restored.crash(/* powerLoss */ false);
     restored.disk.restore(folder);
     expect(holders(world)).toEqual(['n3']);
     restored.start();

@@ -1,5 +1,8 @@
 // `script` runs the local cluster's command line (`npm run cluster`), and `succeed` also requires
 // exit code 0. `shows` waits until a section of the console's page contains a text.
+//
+// The script's `up`, `down`, `add`, `remove` and `kill` act on the local cluster, and exit code 2
+// means wrong usage. `tab.problems` lists the page's script errors and forbidden requests.
 
 import { afterAll, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -13,7 +16,7 @@ test(
   'the console and kvctl show key groups, and a cell that is added, shrunk, refilled and removed',
   { timeout: 600_000 },
   async () => {
-    const port = await freeBasePort(6);
+    const port = await freeBasePort(/* ports */ 6);
     const options = { endpoints: [`127.0.0.1:${port}`] };
     const up = ['up', '--base-port', `${port}`];
     // Four nodes do not divide into cells of three, and the flags cannot be added later.
@@ -50,6 +53,7 @@ test(
       'the cell is whole',
       async () => !(await kvctl('doctor', options)).stdout.includes('cell:2'),
     );
+    // Remove the whole cell of n4, although one of its members is down.
     await succeed('kill', 'n5');
     await succeed('remove', 'n4', '--cell');
     await shows(tab.page, 'Nodes', '3 nodes');

@@ -1,5 +1,8 @@
 // Drives the console of a three-node local cluster in a real browser. `shows` waits until a section
 // of the page contains a text, and `press` clicks a button.
+//
+// `succeed` runs the local cluster's command line. `tab.problems` lists the page's script errors
+// and forbidden requests.
 
 import type { Browser, Page } from 'playwright-core';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
@@ -99,6 +102,7 @@ test('JSON is indented without changing its numbers, and a value of 1 MiB is sav
   expect(await page.locator('pre').textContent()).toBe(
     '{\n  "id": 12345678901234567890,\n  "a,b": []\n}',
   );
+  // Each line has 9 bytes, so the value has exactly 1 MiB.
   const large = `${'é123456\n'.repeat(2 ** 20 / 9)}end!`;
   await store('large', large);
   await tab.go('keys?key=large');
@@ -113,6 +117,7 @@ test('the list of keys shows the writes of other clients, page by page', async (
   await tab.go('keys?prefix=page/');
   await shows(page, 'Keys', 'No keys here');
   await kv.putMany(Array.from({ length: 60 }, (_, at) => [`page/k${100 + at}`, Buffer.from('x')]));
+  // A page lists 50 keys.
   await link('k149').waitFor();
   await expect.poll(() => page.getByRole('button', { name: 'Next' }).isEnabled()).toBe(true);
   await press(page, 'Next');
@@ -198,6 +203,8 @@ test('a hidden page sends no requests, and resumes when it is shown', async () =
 
 test('a key whose replicas have not responded is not shown as absent, and is requested again', async () => {
   await store('late', 'in time');
+  // Rewrite what the console learns about the replicas: `unknown` means that a replica has not
+  // responded, and `nothing` that it lacks the key. `first` is the first replica's state.
   let first = 'unknown';
   await page.route('**/api/copies', async (route) => {
     const answer = (await (await route.fetch()).json()) as KeyCopiesView;
@@ -257,6 +264,7 @@ test('the console can add load, and skew, delay, pause, kill and start a node', 
     Kill: 'killed',
   })) {
     await press(page, button);
+    // The text of a row runs together: node, zone and state.
     await shows(page, 'Nodes', new RegExp(`n3z3${state}`));
   }
   await page.getByRole('heading', { name: '2 of 3 replicas are serving' }).waitFor();

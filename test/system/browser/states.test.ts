@@ -1,4 +1,8 @@
 // What the console shows when it lacks a permission, its token or its cluster.
+//
+// `shows` waits until a section of the page contains a text, and `tab.go` opens a page of the
+// console. `served.address` includes the access token. `tab.problems` lists the page's script
+// errors and forbidden requests.
 
 import { once } from 'node:events';
 import { createServer, request } from 'node:http';

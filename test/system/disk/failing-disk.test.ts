@@ -1,5 +1,10 @@
 // Runs real nodes on disks that fail on command (see faulty-disk.ts). LevelDB appends writes to a
 // `.log` file, later moves them into `.ldb` tables, and lists its tables in a manifest.
+//
+// `disk.set({ kind, files, value })` makes one kind of call fail with the errno `value` on files
+// whose name contains `files`. A kind with `-once` fails only one call, and `capacity` sets the
+// disk's size in bytes. `disk.set()` ends the fault. `cluster.node()` and the first of
+// `cluster.disks` belong to the first node.
 
 import { randomBytes } from 'node:crypto';
 import { readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
@@ -68,6 +73,7 @@ test('a single node loses nothing in power failures right after it has begun a l
   let acknowledged = 0;
   for (let round = 0; round < 4; round++) {
     await using kv = await connectTo(cluster);
+    // Write until LevelDB begins a new log.
     const [first] = disk.files('.log');
     while (disk.files('.log').at(-1) === first)
       await kv.put(`key/${acknowledged++}`, randomBytes(MB));
@@ -270,7 +276,7 @@ test('if a damaged key hides its newest record, a running node returns no older 
   expect(Buffer.from((await kv.get(key)) ?? [])).toEqual(values[1]);
 });
 
-test('if all replicas have lost their manifests at once, a trusted node takes its files back and keeps its records', async () => {
+test('if all replicas have lost their manifests at once, a node that is started with --trust-folder keeps its records', async () => {
   await using cluster = await startOnFaultyDisks(2);
   const node = cluster.node();
   await using kv = await connectTo(cluster);
@@ -298,6 +304,7 @@ test('a node without space for a second store keeps its damaged files, and is re
   await node.stop();
   const tables = () => disk.files().filter((name) => /\.(?:log|ldb)$/.test(name));
   const before = tables();
+  // Without the file that names the manifest, the store cannot be opened.
   truncateSync(join(disk.folder, 'CURRENT'));
   const usedBytes = disk
     .files()
@@ -311,5 +318,6 @@ test('a node without space for a second store keeps its damaged files, and is re
   disk.set({ kind: 'capacity', value: 10_000 * MB });
   node.launch();
   await untilReady([node]);
+  // `setAside` lists the one damaged store, which the node has kept.
   expect(await node.status()).toMatchObject({ contents: { keys: 500 }, setAside: [{}] });
 });

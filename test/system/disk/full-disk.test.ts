@@ -11,6 +11,7 @@ import { untilState } from '../../support/readiness.js';
 import { connectTo, startOnFaultyDisks } from './on-faulty-disks.js';
 
 const MIB = 1024 * 1024;
+// The outcome `none` means that the write had no effect.
 const DISK_FULL_ERROR = {
   code: 'DISK_FULL',
   outcome: 'none',
@@ -44,7 +45,8 @@ test('full disks refuse new data without effect, serve reads after a restart, an
   expect(warning).toMatch(/The disk of n1 has only .* free\. It stops accepting new data at/);
   // More than 20 MiB, a third of the disk, were usable.
   expect(stored / 4).toBeGreaterThan(20);
-  // A disk that is exactly at the limit may count as writable again after the next measurement.
+  // A disk that is only just full may count as writable again after the next measurement, so shrink
+  // the disks by 1 MiB.
   for (const disk of cluster.disks) disk.set({ kind: 'capacity', value: 59 * MIB });
   await untilState(cluster.nodes, 'read-only');
 
@@ -70,6 +72,7 @@ test('full disks refuse new data without effect, serve reads after a restart, an
   expect(await kv.get('key/0')).toHaveLength(MIB / 4);
   expect(await kv.get('new')).toBeUndefined();
 
+  // Deletes must work on a full disk, both plain and LINEARIZABLE.
   await kv.deletePrefix('key/1');
   await kv.delete('key/2', { consistency: 'LINEARIZABLE' });
   await untilWritable(kv);
@@ -88,6 +91,7 @@ test('a disk that another program has filled serves reads over a restart, and is
     () => sizeOf('ballast') > sizeOf(disk.files('.log')[0] ?? ''),
   );
   await cluster.node().stop();
+  // Imitate the other program: shrink the disk to exactly what the node's files take.
   disk.set({ kind: 'capacity', value: disk.files().reduce((sum, name) => sum + sizeOf(name), 0) });
 
   for (const each of cluster.nodes) each.launch();

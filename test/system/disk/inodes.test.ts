@@ -26,6 +26,7 @@ async function createWithInodes(inodes: number) {
   await once(namespaceHolder.stdout, 'data');
   const node = cluster.node();
   node.script = `exec nsenter -t ${namespaceHolder.pid} -U -m --preserve-credentials "$@"`;
+  // Through /proc, the test reaches the tmpfs from outside its namespace.
   const filler = join(`/proc/${namespaceHolder.pid}/root`, cluster.folder, 'filler');
   const leaveFreeInodes = (count: number): void => {
     mkdirSync(filler, { recursive: true });
@@ -56,7 +57,8 @@ describe.skipIf(!canMount)('a node on a file system with a limit on inodes', () 
     expect(await put()).toContain(MESSAGE);
     await eventually('the node logs the cause', () => node.log.includes(MESSAGE));
 
-    // Two inodes are too few to reopen the store, so the node must not close it.
+    // Two inodes are too few to reopen the store, so the node must not close it. The node is frozen
+    // meanwhile, so that it never sees all inodes free.
     node.signal('SIGSTOP');
     freeAll();
     leaveFreeInodes(2);

@@ -40,6 +40,7 @@ test.for([
     skip(options === '' && Number.parseInt(process.versions.node) < 24);
     vi.stubEnv('NODE_OPTIONS', options);
     onTestFinished(() => void vi.unstubAllEnvs());
+    // How many of its threads the node lets reads occupy. The others must remain free for writes.
     const readThreads = maxReads({ ...MEMORY_PLAN, threads }, VALUE.length);
     await using cluster = await startWithLargeStore();
     const [disk] = cluster.disks;
@@ -47,6 +48,7 @@ test.for([
     await using writer = await connectTo(cluster);
     const small = KEYS.slice(0, 200).map((key) => `${key}/small`);
     await Promise.all(small.map((key) => writer.put(key, randomBytes(10))));
+    // Reads of tables now hang, until `disk.set()` ends the fault.
     disk.set({ kind: 'stall', files: '.ldb', value: 1 });
     const reading = Promise.all(small.map((key) => reader.get(key)));
     await eventually('all read threads wait', () => disk.stalledReads >= readThreads);
@@ -61,6 +63,7 @@ test('the check of the tables after a start finds damage that no read would noti
   const node = cluster.node();
   const [{ folder }] = cluster.disks;
   await cluster.restart();
+  // The file `check-tables` exists while the check is unfinished.
   await eventually('the check has ended', () => !existsSync(join(folder, 'check-tables')));
   await node.stop();
   // The oldest table, which no compaction is about to replace.

@@ -22,6 +22,7 @@ test('if the data of a removed node does not fit on the other, kvctl warns befor
   expect(dryRun).toMatchObject({ code: 0, stdout: 'n2 leaves\n' });
   expect(dryRun.stderr).toContain('warning: The disk of n1 will probably be full');
 
+  // The removal can never finish, so this command runs until `abort` ends the change.
   const removal = run('remove n2');
   await eventually('the change names the full disk', async () =>
     (await run('changes')).stdout.includes('waiting for n1: its own disk is too full'),
@@ -29,5 +30,6 @@ test('if the data of a removed node does not fit on the other, kvctl warns befor
   expect((await run('abort')).code).toBe(0);
   const { stderr } = await removal;
   expect(stderr).toMatch(/n1 will probably be full.*n2 leaves/s);
+  // The output must not blame the disk of n2.
   expect(stderr).not.toMatch(/n2: (n1: )?its disk/);
 });

@@ -1,4 +1,9 @@
 // Runs the real HAProxy and nginx in front of three nodes, with the settings from the manual.
+//
+// A `Network` is a set of hosts in Linux namespaces, whose router injects the faults. A `Client` is
+// a program that makes requests all the time. `client.failures()` waits for 20 more requests, and
+// returns all failures so far. `troublesIn` returns the findings of a run of `kvctl doctor`.
+// `settingsOnPage(word)` returns the manual's block of settings that contains the word.
 
 import { describe, expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -35,6 +40,7 @@ async function startBehindBalancer(
 }
 
 describe('with the settings of networks.md', () => {
+  // Each row has a name, a function that starts the balancer, and whether the nodes use TLS.
   test.each([
     ['haproxy', (network: Network, host: Host) => startHaproxy(network, host), true],
     [
@@ -121,6 +127,7 @@ test('kvctl and the console show all nodes although they can reach only one', as
 
 test('if nginx rejects a request or has no node, the error names nginx and the cause', async () => {
   await using network = await Network.create();
+  // Without this setting, nginx applies its default limit of 1 MiB to a request.
   const limited = NGINX_GRPC_SETTINGS.replace(/client_max_body_size .*/, '');
   const { nodes, clientHost } = await startBehindBalancer(network, (host) =>
     startNginx(network, host, limited),

@@ -1,3 +1,10 @@
+// These tests need no container engine. Each reads a shipped deployment file, and starts the nodes
+// in Linux namespaces with the users, mounts and commands that an engine would give them.
+//
+// A `Client` is a program that makes requests all the time. `client.failures()` waits for 20 more
+// requests, and returns all failures so far. `troublesIn` returns the findings of a run of
+// `kvctl doctor`. `shipped` reads a deployment file, and `IMAGE` has the settings of the container
+// image.
 import { dirname, join } from 'node:path';
 import { expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
@@ -16,9 +23,6 @@ import {
 } from './manifests.js';
 import { Network } from './network.js';
 import type { Program } from './program.js';
-
-// These tests need no container engine. Each reads a shipped deployment file, and starts the nodes
-// in Linux namespaces with the users, mounts and commands that an engine would give them.
 
 const IMAGE = readImage();
 const DEPLOY_README = shipped('README.md');
@@ -57,6 +61,7 @@ test('the nodes of compose.yml become healthy, and serve through their mapped po
   expect(containers).toHaveLength(3);
   for (const each of containers)
     await eventually('the container is healthy', succeeds(each, IMAGE.healthCheck));
+  // Run the doctor command that the README shows.
   const doctor = containers[0]?.start([...wordsAfter(' exec n1 '), '-o', 'json']) as Program;
   expect(await troublesIn(doctor)).toEqual([]);
 
@@ -90,6 +95,7 @@ test('the pods of kubernetes.yml run on IPv6 alone, survive new addresses, and s
   ];
   const other = await network.add('other');
   network.setResolver(other, ...resolverIn('other'));
+  // Create the certificates with the README's commands.
   await other.sh(`
     cd ${network.folder}; NS=shop; kvctl() { ${process.execPath} ${KVCTL} "$@"; }
     ${DEPLOY_README.match(/^(?:S=|kvctl cert init).*/gm)?.join('\n')}`);
@@ -136,6 +142,7 @@ test('the pods of kubernetes.yml run on IPv6 alone, survive new addresses, and s
   const client = await Client.start(other, serviceAddress, { identity: admin });
   for (const [index, pod] of pods.entries()) {
     expect(await running[index]?.stop('SIGTERM')).toBe(0);
+    // A restarted pod gets a new IP address.
     await network.move(pod.host);
     await untilProbesPass(pod, pod.start(serve));
     await client.isLinkedTo('quorate-0', 'quorate-1', 'quorate-2');

@@ -1,4 +1,9 @@
 // How clients and nodes open, keep and close their connections on a real network with faults.
+//
+// A `Network` is a set of hosts in Linux namespaces, whose router injects the faults. A `Client` is
+// a program that makes requests all the time. `client.failures()` waits for 20 more requests, and
+// returns all failures so far. The DNS name `nodes` stands for all three nodes, and `network.move`
+// gives a host a new address.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
@@ -39,6 +44,8 @@ test('a node that is down is dialed with backoff, and the dialing stops once it 
   // Let the backoff grow first.
   await dialsWithin(5_000);
   expect(Math.max(...(await dialsWithin(10_000)))).toBeLessThan(25);
+  // n1 and n2 have two connections with each other, one from the client, and at most one dial to
+  // n3.
   await eventually('no socket is left over', () => callers.every(({ sockets }) => sockets <= 4));
   n3.start();
   await n3.ready();
@@ -101,5 +108,6 @@ test('a node whose first name server is dead finds its peers', async () => {
   );
   const program = n3.start();
   await n3.ready();
+  // The slow name lookups must not make the node log a failed handshake.
   expect(program.output).not.toMatch(/greeting|complete the handshake/);
 });

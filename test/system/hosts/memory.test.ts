@@ -1,4 +1,8 @@
 // Runs real nodes in control groups that limit their memory, as a container does.
+//
+// `group.script` runs a command inside the group, and `group.kills` counts the processes that the
+// kernel has killed there. A `RawConnection` sends only the bytes that the test writes, and reads
+// only if the test does.
 
 import { spawnSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -42,6 +46,7 @@ test.runIf('execve' in process)('the heap may grow as large as the container', a
   cluster.node().launch(group.script);
   await cluster.ready();
   expect((await cluster.node().status()).load?.resources).toMatchObject({
+    // By default, a node plans with half of its container's memory.
     memorySettingBytes: 256 * MIB,
     // The old generation, plus three semi-spaces of 4 MiB.
     heapLimitBytes: (512 + 3 * 4) * MIB,
@@ -114,6 +119,7 @@ test('no node is killed by bursts of the largest values if its container has twi
         v1.PutRequest.encode({ key: Buffer.from('put'), value: VALUE }).finish(),
       );
       const call = () => connection.call(KV_SERVICE.put.path, { 'grpc-timeout': '15S' }).end(put);
+      // At least one put must succeed, with the gRPC status 0.
       expect(await times(BURST, () => statusOf(call()))).toContain(0);
     },
   );

@@ -26,6 +26,7 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
   afterAll(() => network[Symbol.asyncDispose]());
 
   const bash = (script: string) => a.start(['bash', '-c', script]);
+  /** Sends `text` from a to b, and returns the echo, or '' if none arrives in time. */
   const echoOf = (text: string, protocol = 'udp', seconds = 30) =>
     bash(
       `exec 3<>/dev/${protocol}/b/7; echo ${text} >&3; timeout ${seconds} head -1 <&3; true`,
@@ -40,6 +41,7 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
   });
 
   test('a cut in one direction lets packets pass in the other', async () => {
+    // a receives nothing from b, but b still receives from a.
     const heal = await network.deafen(a, [b]);
     expect(await echoOf('one-way', 'udp', 0.5)).toBe('');
     await echo.says('one-way');
@@ -74,6 +76,7 @@ describe.each([4, 6] as const)('on IPv%i', (family) => {
     expect(await echoOf('new', 'tcp')).toBe('new\n');
     expect(old.stdout).toBe('before\n');
     await eventually('only the old one is open', () => a.sockets === 1);
+    // The old connection and the new one.
     expect(a.connections.dialled).toBe(dialled + 2);
   });
 });

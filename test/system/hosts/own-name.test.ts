@@ -1,6 +1,9 @@
 // Debian maps a machine's own name to 127.0.1.1. A node that listens on that name is then
 // unreachable from other machines. The two remedies are to listen on an IP address, or to correct
 // /etc/hosts.
+//
+// A `Network` is a set of hosts in Linux namespaces, whose router injects the faults. `troublesIn`
+// returns the findings of a run of `kvctl doctor`. `program.says(text)` waits for that output.
 
 import { writeFileSync } from 'node:fs';
 import { expect, test } from 'vitest';
@@ -28,9 +31,11 @@ test("if a node's name maps to a loopback address, the node and doctor say so, a
   expect(n1.program?.output).toMatch(/only on 127\.0\.1\.1:7101.*--listen IP:7101/);
   expect((await troublesIn(doctor(n1.host, n1)))[0]).toMatch(/"loopback-only".*--listen IP:7101/);
   const fromLaptop = doctor(laptop, n1);
+  // Exit code 5 means that the cluster is unavailable.
   expect(await fromLaptop.ended).toBe(5);
   expect(fromLaptop.stderr).toMatch(/may map n1 to a loopback.*--listen/);
 
+  // The first remedy, on n1 and n2: listen on an IP address.
   for (const node of [n1, n2]) {
     await node.stop('SIGTERM');
     node.env['QUORATE_LISTEN'] = `${node.host.address}:${PORT}`;
@@ -38,6 +43,7 @@ test("if a node's name maps to a loopback address, the node and doctor say so, a
   }
   expect((await troublesIn(doctor(laptop, n1))).join()).toMatch(/may map n3 to a loopback/);
 
+  // The second remedy, on n3: correct /etc/hosts.
   await n3.stop('SIGTERM');
   writeFileSync(`${n3.folder}.hosts`, `127.0.0.1 localhost\n${n3.host.address} n3\n`);
   n3.start();

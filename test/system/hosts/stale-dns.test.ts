@@ -1,3 +1,6 @@
+// A `Network` is a set of hosts in Linux namespaces, whose router injects the faults.
+// `network.name(name, hosts)` sets what a DNS name resolves to. `program.says(text)` waits for that
+// output, and `program.result()` returns the output, or throws if the program fails.
 import { expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL } from '../../support/kvctl.js';
@@ -10,6 +13,7 @@ const PRE_STOP_HOOK = [process.execPath, KVCTL, 'cluster', 'prepare-stop', '127.
 test('while DNS has the wrong address of a restarted node, it is not ready and no other may stop', async () => {
   await using network = await Network.create();
   const [n1, n2] = await startNodes(network);
+  // The name n1 now resolves to a host on which no node runs.
   await network.name('n1', [await network.add('previous')]);
   await n1.stop();
   await n1.start().says('node.started');
@@ -17,7 +21,8 @@ test('while DNS has the wrong address of a restarted node, it is not ready and n
     const reason = await n1.host.sh('curl --silent http://localhost:9101/health/ready');
     return reason.startsWith('starting: n2 and n3 cannot reach this node');
   });
-  // Unlike the hook, this command does not wait merely because n1 has just started.
+  // The hook also waits whenever a node has only just started. `ok-to-stop` does not, so its
+  // refusal shows that n1 is unreachable.
   const check = n2.host.startKvctl('cluster', 'ok-to-stop', 'n2');
   await expect(check.result()).rejects.toThrow('QUORUM would fail');
   const waiting = await n2.host.start(PRE_STOP_HOOK).says('waiting: QUORUM would fail');

@@ -6,6 +6,7 @@ import { Network } from './network.js';
 import { Program } from './program.js';
 import { SystemdServer } from './systemd.js';
 
+/** The text of both guides, without indentation and shell prompts. */
 const PAGES = ['installing', 'operating']
   .map((name) => readFileSync(`cluster/docs/${name}.md`, 'utf8'))
   .join('')
@@ -34,7 +35,8 @@ async function installNode(server: SystemdServer, identity: string): Promise<voi
   const dropIns = '/etc/systemd/system/quorate.service.d';
   await server.sh(`mkdir ${dropIns}; cat >${dropIns}/test.conf`, OVERRIDES);
   await server.sh('cat >n1.pem', identity);
-  // The servers have no npm. install.test.ts checks the path of the unit.
+  // The guide asks npm for the path of the unit file, but the servers have no npm. So copy the
+  // file, and replace that path, which install.test.ts checks.
   await server.sh('cat >quorate.service', shipped('quorate.service'));
   await server.sh(fromPages(/^useradd [^`]*/m).replace(/"\$\(npm .*?"/, 'quorate.service'));
 }
@@ -64,6 +66,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
     await installNode(server, await n1.sh(`cat prod/${server.host.name}.pem`));
   for (const { host } of servers) await host.untilHttpOk(READY);
   expect(await n1.sh(fromPages(/^kvctl cluster status .*/m))).toContain('has key groups');
+  // Seccomp mode 2 means that the filter of system calls is active.
   expect(await n1.sh(`cat /proc/${await unitProperty(n1, 'MainPID')}/status`)).toMatch(
     /^Seccomp:\s+2/m,
   );

@@ -40,6 +40,7 @@ function kvctl(container: PodmanContainer, line: string): Promise<string> {
   return container.exec('kvctl', '--timeout=1m', ...line.split(' ')).result();
 }
 
+/** Kills and recreates one container and then all three, and checks that no write is lost. */
 async function expectDataOutlivesContainers(
   containers: readonly PodmanContainer[],
   untilReady: (container: PodmanContainer) => Promise<void>,
@@ -72,6 +73,7 @@ async function expectDataOutlivesContainers(
 test('the image contains no package that npm would not install with Quorate', async () => {
   const folder = join(await podman('image', 'mount', IMAGE), PREFIX, 'lib/node_modules/quorate');
   const needed = collectDependencies(folder, new Set());
+  // The paths of all installed packages, also nested and scoped ones.
   const packages = readdirSync(folder, { recursive: true, encoding: 'utf8' }).filter((path) =>
     /^(?:\/?node_modules\/(?:@[^/]+\/)?[^/@.][^/]*)+$/.test(path),
   );

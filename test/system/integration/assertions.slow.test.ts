@@ -1,4 +1,6 @@
 // Plants defects in real nodes with a preloaded script, and checks what a failed assertion does.
+//
+// An error's outcome is `none` if the write had no effect, and `unknown` if it may have had one.
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -53,6 +55,7 @@ test('with planted defects, a node logs each failed assertion, and exits only if
   const node = cluster.node();
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
 
+  // This failed assertion is handled: only its request fails.
   await expect(kv.put('unpromised', 'v', { consistency: 'LINEARIZABLE' })).rejects.toMatchObject({
     outcome: 'none',
     message: expect.stringContaining('a promise would be acknowledged') as string,
@@ -60,6 +63,7 @@ test('with planted defects, a node logs each failed assertion, and exits only if
   await expect.poll(() => node.log).toMatch(/"assertion.failed".*a promise would be acknowledged/);
   await kv.put('kept', 'v');
 
+  // Nothing handles the next one, so the node exits.
   const caller = new AbortController();
   const unanswered = kv
     .put('unasked', 'v', { signal: caller.signal })
@@ -114,6 +118,7 @@ test('a chaos run reports a planted assertion failure that no client sees, altho
   vi.unstubAllEnvs();
   const noFaults = { operations: 0, rounds: 0, faultMs: 0, gapMs: 0, withinMs: 0, maxSkewMs: 100 };
   const keys = { epochOperations: 500, hotKeys: 1, coolKeys: 1 };
+  // The only fault is that n2 is killed. The chaos run starts it again before it checks the logs.
   const scenario = (): Promise<void> => cluster.kill(['n2']);
   const chaosOptions = { ...noFaults, seed: 1, clients: 1, thinkMs: 50, keys, scenario };
   const { problems } = await chaos(chaosOptions, cluster, new AbortController().signal, () => {});

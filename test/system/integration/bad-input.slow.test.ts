@@ -1,3 +1,6 @@
+// Sends invalid requests to three real nodes, and starts nodes with wrong settings. The outcome
+// `none` in an error means that the request had no effect. A node exits with 1 for a failure, 2 for
+// wrong usage, and 7 if it belongs to another cluster.
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -73,7 +76,7 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
       () => unary.get(bytes('k'), { consistency: 'LOCAL_ONE' }),
       /zone/,
     ],
-    ['a token of another cluster', () => unary.scan({ token: bytes('forged') }), /token/],
+    ['a forged scan token', () => unary.scan({ token: bytes('forged') }), /token/],
     ['a scan limit beyond the bound', () => unary.scan({ limit: 10_001 }), /limit/],
   ])('%s is refused', async (_name, call, message) => {
     await expect(call()).rejects.toMatchObject({
@@ -95,6 +98,7 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
     for (const wallMs of [Date.now() + YEAR_MS, 0, 1_000]) {
       await expect(
         unary.put(bytes('k'), bytes('v'), { version: { wallMs, ...writer } }),
+        // A write that brings its own version may be a retry, so its outcome is unknown.
       ).rejects.toMatchObject({ code: 'CLOCK_DRIFT', outcome: 'unknown' });
     }
   });
@@ -118,6 +122,7 @@ describe('bad input gets a clear error, changes nothing, and leaves the node ser
     await unary.put(key, bytes('v'));
     expect((await unary.get(key)).found).toBe(true);
     await unary.delete(key);
+    // The valid write that `afterAll` expects.
     await kv.put('fine', 'v');
   });
 

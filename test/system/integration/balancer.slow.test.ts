@@ -1,4 +1,8 @@
 // Connects the SDK through a TCP proxy that stands in for a load balancer.
+//
+// The proxy sends each new connection to the next of its targets, and `open` counts its
+// connections. The tests share three nodes. `shared.store.partition('n1')` cuts n1 off from its
+// peers until the test ends.
 
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { connectThrough } from '../../../src/client/connect-through.js';

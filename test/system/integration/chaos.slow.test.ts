@@ -1,3 +1,8 @@
+// A short `npm run chaos`: load and all kinds of faults on real nodes, and all laws that clients
+// can check.
+//
+// A law is a guarantee that the checker verifies on the history of all operations. Keys under
+// `lin/` get LINEARIZABLE requests, and keys under `key/` plain ones.
 import { beforeAll, describe, expect, test } from 'vitest';
 import { chaos, type ChaosResult } from '../chaos/chaos.js';
 import { evidenceOf } from '../chaos/evidence.js';
@@ -6,9 +11,6 @@ import { lawsOf, type Law } from '../../sim/check/laws.js';
 import type { HistoryEntry } from '../../sim/clients/history.js';
 import { judge } from '../../sim/run.js';
 
-// A short `npm run chaos`: load and all kinds of faults on real nodes, and all laws that clients
-// can check.
-
 const MEMBERS = ['1', '2', '3'].map((n) => ({ id: `n${n}`, zone: `z${n}` }));
 
 let result: ChaosResult;
@@ -16,10 +18,12 @@ let result: ChaosResult;
 beforeAll(async () => {
   const chaosOptions = {
     seed: 1,
-    // On a slow machine killed nodes take long to start, and few operations fit between faults.
+    // A low target, because on a slow machine killed nodes take long to start, and few operations
+    // fit between faults.
     operations: 600,
     rounds: 2,
-    // The tests of the checker need writes that succeeded and were read.
+    // Operations without faults, because the tests of the checker need writes that succeeded and
+    // were read.
     calmOperations: 1_000,
     clients: 16,
     thinkMs: 5,
@@ -59,7 +63,7 @@ describe('with one planted error in the same history, the checker fails if', () 
     expect(lawsBroken(result.history.filter((entry) => entry !== write))).toContain('linearizable');
   });
 
-  test('a LINEARIZABLE read returns a value that was overwritten before it began', () => {
+  test('a LINEARIZABLE read returns a value that was overwritten before it began, or written after it ended', () => {
     const { write, last, read } = findOverwrittenRead('lin/');
     expect(
       lawsBroken(historyWithReplaced(last, { ...last, value: write.value as string })),

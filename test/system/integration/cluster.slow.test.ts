@@ -1,5 +1,9 @@
 // Tests the local cluster's command line (`npm run cluster`). `script` runs it, and `succeed` also
 // requires exit code 0.
+//
+// It exits with 1 for a failure, 2 for wrong usage, and 5 if a node or the cluster is not running.
+// `put(node, key)` writes a key through that node. `adviceIn` extracts the part of a message that a
+// pattern matches.
 
 import { execSync, spawn } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
@@ -120,6 +124,7 @@ describe('the cluster script, with three nodes that serve', () => {
     await succeed('down');
     for (const pid of before) expect(isAlive(pid ?? 0)).toBe(false);
     await succeed('down');
+    // Without a command, the script runs `up`.
     await succeed();
     const entry = await withClient(endpointOf('n1'), (client) =>
       client.get(Buffer.from('greeting')),
@@ -127,13 +132,14 @@ describe('the cluster script, with three nodes that serve', () => {
     expect(entry.found).toBe(true);
   });
 
-  test('a process that has reused the id of a node gets no signal', async () => {
+  test('a process that has reused the process id of a node gets no signal', async () => {
     await succeed('down');
     const bystander = spawn(process.execPath, ['-e', 'setInterval(() => {}, 1000)']);
     try {
       const pid = bystander.pid ?? 0;
       const startTime = inspectProcess(pid)?.startTime ?? '';
       const state = readState(folder);
+      // Record the bystander as n2's process. Only the token shows that it is not.
       const nodes = { n2: { process: { pid, startTime, token: 'forged' }, ended: null } };
       writeFileSync(join(folder, 'cluster.json'), JSON.stringify({ ...state, nodes }));
       expect(await statusOf('n2')).toMatchObject({ process: 'died' });

@@ -1,3 +1,8 @@
+// Tests how a command and all its processes end. No cluster is needed: `held-command.ts` fakes the
+// lock.
+//
+// That program runs a command as `kvctl lock` does, and prints `released` when it releases the
+// lock. It exits with the command's code, with 143 after SIGTERM, or with 9 if the lock was lost.
 import { spawn, type ChildProcessByStdio } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
@@ -8,11 +13,10 @@ import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-// Tests how a command and all its processes end. No cluster is needed: `held-command.ts` fakes the
-// lock.
-
 const HELD_COMMAND = built('test/system/integration/held-command.js');
 const LONG_MS = 60_000;
+const CTRL_C = '\u0003';
+const CTRL_Z = '\u001a';
 
 let folder: string;
 
@@ -106,6 +110,7 @@ describe('a command under a lock', () => {
   });
 
   test('is ended although SIGTERM comes at the moment of its start', async () => {
+    // The command itself sends SIGTERM to its parent, as its first action.
     const program = runUnderLock('echo $$ > child; kill $PPID; exec sleep 60 >&- 2>&-');
     expect([await program.ended(), isRunning('child')]).toEqual([143, false]);
     await program.waitFor('released');
@@ -113,7 +118,10 @@ describe('a command under a lock', () => {
 
   test('is ended with all its processes if kvctl is killed, even if they ignore SIGTERM', async () => {
     const traps = `trap '' TERM USR2; ${START_BACKGROUND_CHILD} trap 'echo passed on' USR2;`;
-    const program = runUnderLock(`${traps} echo ready; while :; do sleep 0.1; done`, 200);
+    const program = runUnderLock(
+      `${traps} echo ready; while :; do sleep 0.1; done`,
+      /* graceMs */ 200,
+    );
     await program.waitFor('ready');
     // Once kvctl passes signals on, it has finished starting the command.
     program.signal('SIGUSR2');
@@ -126,8 +134,8 @@ describe('a command under a lock', () => {
   test('is killed if it does not end in time after the lock is lost', async () => {
     const program = runUnderLock(
       `trap "" TERM; ${START_BACKGROUND_CHILD} while :; do sleep 1; done`,
-      200,
-      500,
+      /* graceMs */ 200,
+      /* lostAfterMs */ 500,
     );
     await program.waitFor('The lock is lost.');
     await program.waitFor('released');
@@ -144,11 +152,17 @@ describe('a command under a lock', () => {
   });
 
   test('that cannot be run gives the exit code of a shell', async () => {
+    // A shell exits with 127 if a command does not exist, and with 126 if it is not executable.
     for (const [word, code] of [
       ['./none', 127],
       ['/', 126],
     ] as const) {
-      const program = new Program(process.execPath, [HELD_COMMAND, '1', '0', word]);
+      const program = new Program(process.execPath, [
+        HELD_COMMAND,
+        /* graceMs */ '1',
+        /* lostAfterMs */ '0',
+        word,
+      ]);
       expect(await program.ended()).toBe(code);
     }
   });
@@ -164,7 +178,7 @@ describe.skipIf(process.platform !== 'linux')('at a terminal', () => {
       const script = `trap "echo x >> caught" INT; echo re""ady; while ! test -e go; do sleep 0.1; done`;
       program.type(`rm -f go caught; ${underLock} bash -c '${script}' ${stdin}; echo en""ded $?\n`);
       await program.waitFor('ready');
-      program.type('\u0003');
+      program.type(CTRL_C);
       await eventually('it is caught', () => existsSync(join(folder, 'caught')));
       program.type('\n');
       writeFileSync(join(folder, 'go'), '');
@@ -181,7 +195,7 @@ describe.skipIf(process.platform !== 'linux')('at a terminal', () => {
     program.type(`${underLock} sh -c '${script}'\n`);
     program.type('first\n');
     await program.waitFor('got first');
-    program.type('\u001a');
+    program.type(CTRL_Z);
     await program.waitFor('Stopped');
     program.type('echo the shell is""" back"\n');
     await program.waitFor('the shell is back');

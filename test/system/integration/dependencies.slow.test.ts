@@ -19,6 +19,7 @@ function buildRewriteScript(library: string, from: string, to: string): string {
     };`;
 }
 
+// The rows rename a private method or field, change a signature, or remove native functions.
 test.each([
   ['classic-level', '_write (', '_commit ('],
   ['classic-level', '_write (options)', '_write (options, callback)'],

@@ -1,4 +1,7 @@
 // Tests `startNode`, which runs a node inside an application, and `kvctl dev`.
+//
+// kvctl exits with 2 for wrong usage, and with 5 if the cluster is unavailable. `PATIENT` has
+// timeouts that are long enough for a slow machine.
 
 import { spawnSync } from 'node:child_process';
 import {
@@ -84,6 +87,7 @@ test('kvctl dev --key-groups enables key groups, and its folder then requires th
   }
   await dev.ended;
   expect((await kvctl(args)).stderr).toContain('with --key-groups');
+  // The flag belongs to `dev` alone, so it is refused before `cluster`.
   expect((await kvctl('dev --key-groups cluster up', { cwd: folder })).code).toBe(2);
 });
 
@@ -111,6 +115,7 @@ test('a node whose folder another program has opened acknowledges no more writes
   await using node = await startNode({ node: 'n1', members, data: join(folder, 'opened') });
   const kv = await node.connect(PATIENT);
   await kv.put('k', 'v');
+  // The trailing slash gets past LevelDB's lock, which compares paths as text within one process.
   const other = new Level(`${join(folder, 'opened')}/`);
   await other.open();
   await other.close();
@@ -136,6 +141,7 @@ test('a node keeps serving while other programs touch, link and copy its files',
   ];
   for (const tool of tools) {
     for (const file of readdirSync(data, { withFileTypes: true }))
+      // Skip the large file with which the node reserves disk space.
       if (file.isFile() && file.name !== 'ballast') tool(join(data, file.name), file.name);
     await kv.put('k', 'v', { timeoutMs: 10_000 });
     expect(await node.status()).toMatchObject({ state: 'serving' });

@@ -1,3 +1,4 @@
+// Runs the SDK's examples and the code blocks of its guides against real nodes.
 import { execFile } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
@@ -19,6 +20,7 @@ describe('the examples of the SDK', () => {
   });
 
   const page = readFileSync(`${EXAMPLES}/README.md`, 'utf8');
+  // Each `$ node ...` line of the README, with the output that is shown below it.
   const commands = [...page.matchAll(/^\$ node (.*)\n([^$`]*)/gm)].map(
     ([, command = '', output = '']) => [command, output] as const,
   );
@@ -59,6 +61,8 @@ describe('the examples of the SDK', () => {
 
   test('the code of the data modeling guide indexes, migrates and paginates', async () => {
     const guide = readFileSync('src/client/docs/data-modeling.md', 'utf8');
+    // The guide's code blocks run first. They define `residents`, `listOrders` and `rawUsers`, and
+    // print `true`. The lines after them read the second page of 22 orders.
     const program = `
       import { connect } from 'quorate';
       const root = await connect({ endpoints: '${cluster.endpoints.join(',')}', strict: true });

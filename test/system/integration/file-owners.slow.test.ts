@@ -1,5 +1,8 @@
 // kvctl changes a file by writing a new one and renaming it. A user without the right to `chown`
 // cannot give the new file the old owner, which could lock a service out of its own file.
+//
+// The operator is uid 0 without that right, so uid 0 stands for "their own" file. In a file's mode,
+// 0o100_000 marks a regular file.
 
 import { execFileSync, spawnSync } from 'node:child_process';
 import {
@@ -25,8 +28,8 @@ const [SERVICE, SHARED_GROUP, OTHER_GROUP] = [61_001, 61_002, 61_003];
  * might be unable to read the build.
  */
 const OPERATOR = `setpriv --bounding-set=-chown --inh-caps=-chown --groups=${SHARED_GROUP}`;
-/** With this option, kvctl runs as the operator. Without it, kvctl runs as root. */
-const script = `exec ${OPERATOR} "$@"`;
+/** A shell script that runs kvctl as the operator. Without it, kvctl runs as root. */
+const asOperator = `exec ${OPERATOR} "$@"`;
 const canDropChown = spawnSync('sh', ['-c', `${OPERATOR} true`]).status === 0;
 
 describe.runIf(canDropChown)('a user who cannot change the owner of a file', () => {
@@ -44,7 +47,7 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
 
   async function expectRefusal(command: string): Promise<void> {
     const before = readFolder();
-    expect(await kvctl(command, { cwd, script })).toMatchObject({
+    expect(await kvctl(command, { cwd, script: asOperator })).toMatchObject({
       code: 1,
       stdout: '',
       stderr: expect.stringMatching(/owner and group.*Nothing was changed/s),
@@ -60,7 +63,7 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
   test('removes a token from their own file, which keeps its group and mode', async () => {
     const id = await addToken();
     setOwnerAndMode('prod/admin.tokens', 0, SHARED_GROUP);
-    await kvctlOk(`token remove prod/admin.pem ${id}`, { cwd, script });
+    await kvctlOk(`token remove prod/admin.pem ${id}`, { cwd, script: asOperator });
     const expected = { uid: 0, gid: SHARED_GROUP, mode: 0o100_660 };
     expect(statSync(join(cwd, 'prod/admin.tokens'))).toMatchObject(expected);
     expect(readFolder().join()).not.toContain(`sha256:${id}`);
@@ -94,8 +97,8 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
   ])('changes certificates and tokens in %s', async (_, uid, gid, mode) => {
     await addToken();
     for (const name of ['prod/ca.pem', 'prod/admin.tokens']) setOwnerAndMode(name, uid, gid, mode);
-    await kvctlOk('cert renew admin --in prod', { cwd, script });
-    await kvctlOk('token add prod/admin.pem', { cwd, script });
+    await kvctlOk('cert renew admin --in prod', { cwd, script: asOperator });
+    await kvctlOk('token add prod/admin.pem', { cwd, script: asOperator });
     expect(statSync(join(cwd, 'prod/admin.tokens')).mode & 0o777).toBe(mode);
     setOwnerAndMode('prod/ca.pem', 0, 0);
   });
@@ -117,14 +120,14 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
     await addToken();
     expect(statSync(path)).toMatchObject({ uid: SERVICE, gid: OTHER_GROUP, mode: 0o100_640 });
     rmSync(path);
-    await kvctlOk('token add prod/admin.pem', { cwd, script });
+    await kvctlOk('token add prod/admin.pem', { cwd, script: asOperator });
     expect(statSync(path)).toMatchObject({ uid: 0, gid: 0, mode: 0o100_600 });
   });
 
   test('exports to any file, never widens access to it, and gets a warning if access narrows', async () => {
     await using cluster = await InProcessCluster.start(1, { flags: { replication: 1 } });
     const { endpoints } = cluster;
-    for (const [uid, gid, mode, keptGid, keptMode, warns] of [
+    for (const [uid, gid, mode, newGid, newMode, warns] of [
       [0, OTHER_GROUP, 0o600, 0, 0o600, false],
       [SERVICE, SHARED_GROUP, 0o664, SHARED_GROUP, 0o664, false],
       [SERVICE, OTHER_GROUP, 0o660, 0, 0o600, true],
@@ -132,9 +135,13 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
     ] as const) {
       writeFileSync(join(cwd, 'keys.jsonl'), 'old');
       setOwnerAndMode('keys.jsonl', uid, gid, mode);
-      const { code, stderr } = await kvctl('export keys.jsonl', { cwd, script, endpoints });
+      const { code, stderr } = await kvctl('export keys.jsonl', {
+        cwd,
+        script: asOperator,
+        endpoints,
+      });
       expect([code, stderr.includes('cannot keep the owner')]).toEqual([0, warns]);
-      const expected = { size: 0, gid: keptGid, mode: 0o100_000 | keptMode };
+      const expected = { size: 0, gid: newGid, mode: 0o100_000 | newMode };
       expect(statSync(join(cwd, 'keys.jsonl'))).toMatchObject(expected);
     }
   });
@@ -146,7 +153,7 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
     setOwnerAndMode('position', SERVICE, SHARED_GROUP);
     const watch = startKvctl('watch --prefix a --resume position', {
       cwd,
-      script,
+      script: asOperator,
       endpoints: cluster.endpoints,
     });
     try {

@@ -69,6 +69,7 @@ test.each(['with', 'without'])(
     if (tls === 'with') await kvctlInFolder(`cert init prod --members ${members}`);
     const flags = tls === 'with' ? '--identity prod/ID.pem' : `--node ID --members ${members}`;
     const first = startNode(`${flags} --data ID`);
+    // Even a peer that is declared dead before it has ever started must cause no warning.
     await untilLogged(first, 'peer.dead');
     await untilLogged(startNode(`${flags} --data ID`), 'peer.connected');
     const last = startNode(`${flags} --data ID`);
@@ -92,6 +93,7 @@ test.each(['name', 'CA'])('a new node warns of a peer with another cluster %s', 
   const first = startNode(`${flags} --data ID`);
   startNode(`${flags} --data ID`);
   await untilWarned(first, 'peer.lost');
+  // n3 has merely not started yet, which deserves no warning.
   expect(warningsOf(first).join()).not.toContain('"peer":"n3"');
 });
 

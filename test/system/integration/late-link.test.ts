@@ -1,3 +1,5 @@
+// The SDK estimates a node's clock when it connects. If it counted the time of connecting as an
+// offset, it would stamp writes in the future, and they would shadow later writes of other clients.
 import { once } from 'node:events';
 import { connect as connectSocket, createServer, type AddressInfo, type Socket } from 'node:net';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -62,6 +64,7 @@ test('the SDK does not mistake a slow connection for a clock offset, so a later 
   });
   await using direct = await connect(node);
   const first = await slowToConnect.put('k', 'first');
+  // A version from the true time just after the first put.
   const afterwards = { wallMs: Date.now(), logical: 1, writerHi: 0, writerLo: 1 };
   expect(first.version.wallMs).toBeLessThanOrEqual(afterwards.wallMs);
   const second = await direct.put('k', 'second', { version: afterwards });

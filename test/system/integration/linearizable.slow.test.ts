@@ -1,3 +1,8 @@
+// Uses LINEARIZABLE commands on three real nodes, from several processes at once. kvctl exits with
+// 2 for wrong usage, 3 for an absent key, 4 for a failed condition, and 6 for a held lock.
+//
+// `kvctl outcome` says what became of a request: `applied`, or `never` (it has not taken effect and
+// never will), for which it exits with 3.
 import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,9 +14,6 @@ import { eventually } from '../../support/eventually.js';
 import { kvctl, startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
-
-// Uses LINEARIZABLE commands on three real nodes, from several processes at once. kvctl exits with
-// 2 for wrong usage, 3 for an absent key, 4 for a failed condition, and 6 for a held lock.
 
 const NO_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 const run = promisify(execFile);
@@ -115,6 +117,7 @@ describe('compare-and-set', () => {
         impatient.cas(`late/${at}`, { expect: 'absent' }, 'there').catch((error: unknown) => error),
       ),
     );
+    // While the query itself times out, kvctl must not claim to know the outcome.
     await setFaults({ delayMs: 2_000 });
     const early = await onCluster(
       'outcome',
@@ -140,7 +143,7 @@ describe('compare-and-set', () => {
 });
 
 describe('kvctl lock', () => {
-  test('runs one command at a time, each with a higher token', async () => {
+  test('runs one command at a time, each with its own fencing token', async () => {
     const script = 'mkdir held || echo overlap; echo $QUORATE_TOKEN; sleep 0.05; rmdir held';
     const all = await Promise.all(
       [1, 2, 3, 4].map(() => onCluster('lock', 'one', '--', 'sh', '-c', script)),
@@ -157,6 +160,7 @@ describe('kvctl lock', () => {
   });
 
   test('exits with the code of its command', async () => {
+    // As in a shell, 137 stands for SIGKILL, and 127 for a command that does not exist.
     const codes = ['exit 7', 'kill -9 $$'].map((line) =>
       onCluster('lock', 'x', '--', 'sh', '-c', line),
     );

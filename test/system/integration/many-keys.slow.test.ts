@@ -1,3 +1,6 @@
+// The commands that write or delete many keys, run as people run them, on a real node.
+//
+// kvctl exits with 1 for a failure, 2 for wrong usage, 4 for a conflict, and 130 after SIGINT.
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
@@ -8,8 +11,6 @@ import { eventually } from '../../support/eventually.js';
 import { startKvctl } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
-
-// The commands that write or delete many keys, run as people run them, on a real node.
 
 let cluster: ProcessCluster;
 let kv: Kv<string>;
@@ -57,6 +58,8 @@ describe('--dry-run', () => {
 
   beforeAll(async () => {
     const [a, c] = Object.entries(AFTER).map(([key, value]) => ({ key, value }));
+    // Three inputs that lead towards AFTER: the files `entries` and `operations`, and the backup
+    // `after`. The entry `k/b` has expired, so an import skips it.
     writeJsonLines('entries', a, { key: 'k/b', value: 'late', expiresAt: '2020-01-01T00:00Z' }, c);
     writeJsonLines(
       'operations',
@@ -115,6 +118,7 @@ test('the dry run of an interrupted import lists what is left, and keeps its fil
   const [path, rejects] = [join(cluster.folder, 'half'), join(cluster.folder, 'rejects')];
   const input = identifyInput('half', statSync(path));
   const byte = JSON.stringify(first).length + 1;
+  // Pretend that an import stopped after the first record. The third has no value, and is rejected.
   writeResumePoint(`${path}.quorate-resume`, {
     input,
     plan: 'entries',
@@ -159,6 +163,7 @@ test('a restore of keys that were deleted before the backup deletes nothing, and
   await kv.put('order/2', 'since');
   const { code, stderr } = await runKvctl('restore orders --prefix order/ --replace');
   expect([code, await kv.get('order/2')]).toEqual([2, 'since']);
+  // The error names the `--at` option that selects the earlier backup.
   await runKvctl(`restore orders --prefix order/ --missing ${/--at \S+/.exec(stderr)?.[0]}`);
   expect(await kv.getMany(['order/1', 'order/2'])).toEqual(['a', 'since']);
 });
@@ -187,6 +192,7 @@ describe('the command in import.md', () => {
   }
 
   test('imports a dump of Redis', async () => {
+    // In Redis, a `ttl` of -1 means no expiry, and -2 that the key has expired.
     const string = { db: 0, type: 'string', value: 'v', size: 1 };
     expect(
       await importAsShown(

@@ -1,3 +1,10 @@
+// One client must not harm another. A quiet client works beside each kind of disruptive neighbor.
+// None of its calls may fail or wait for memory, and the neighbor must leave nothing behind.
+//
+// A `RawConnection` sends only the bytes that the test writes, and reads only if the test does.
+// `statusOf` returns a call's gRPC status, which is 0 for success. A node's `callBytes` is the
+// memory that running calls hold, and `bufferBytes` is the memory of unsent responses and partly
+// received requests.
 import { once } from 'node:events';
 import { constants } from 'node:http2';
 import { join } from 'node:path';
@@ -12,9 +19,6 @@ import { recordOf, text } from '../../support/fake-node.js';
 import { type NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
 import { asMessage, frameOf, RawConnection, statusOf } from '../../support/raw-calls.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
-
-// One client must not harm another. A quiet client works beside each kind of disruptive neighbor.
-// None of its calls may fail or wait for memory, and the neighbor must leave nothing behind.
 
 /** Long enough that the speed of the machine decides nothing. */
 const TIMEOUT = { timeoutMs: 60_000 };
@@ -83,7 +87,7 @@ const NEIGHBORS: Record<string, () => Promise<(() => Promise<unknown>) | void>> 
   async 'an idle crowd'() {
     const idle = openRawToEach(60);
     await Promise.all(idle.map((one) => once(one.channel(Buffer.of()), 'response')));
-    await eventually('the last has the window of the first', () =>
+    await eventually('every connection has the full flow-control window', () =>
       idle.every(({ session }) => session.remoteSettings.initialWindowSize === 1024 * 1024),
     );
   },
@@ -96,6 +100,7 @@ const NEIGHBORS: Record<string, () => Promise<(() => Promise<unknown>) | void>> 
   },
 
   async 'slow senders'() {
+    // Send only a part of each put, so that the nodes keep waiting for the rest.
     for (const one of openRawToEach(10)) one.channel(put(1).subarray(0, -1));
     for (const one of openRawToEach(2))
       one.call(KV_SERVICE.put.path).write(asMessage(unaryPut).subarray(0, 50_000));
@@ -135,6 +140,7 @@ const NEIGHBORS: Record<string, () => Promise<(() => Promise<unknown>) | void>> 
   async 'calls that are cancelled or too late'() {
     const connection = openRaw(cluster.node('n1').endpoint);
     const forward = (headers = {}) => connection.call(CLUSTER_SERVICE.forward.path, headers);
+    // These calls stay open until their deadline of 50 ms has passed.
     const late = times(100, async () => {
       const call = forward({ 'grpc-timeout': '50m' });
       call.write(forwardedGet);
@@ -162,6 +168,7 @@ const NEIGHBORS: Record<string, () => Promise<(() => Promise<unknown>) | void>> 
   async 'one damaged block on each node'() {
     for (const [i, node] of cluster.nodes.entries()) {
       await node.stop();
+      // A different key on each node, so that every key keeps intact replicas.
       await damageBlock(join(cluster.folder, node.id), STORED[8 * i + 5] as string);
     }
     for (const node of cluster.nodes) node.launch();
@@ -208,6 +215,7 @@ test.each(Object.entries(NEIGHBORS))(
       ({ clients, callBytes, bufferBytes }) =>
         callBytes + bufferBytes === 0 && clients.length === 1 && clients[0]?.inFlight === 0,
     );
+    // On no node has a call of the quiet client waited for memory.
     expect((await counters()).map(({ clients }) => clients[0]?.waits)).toEqual([0, 0, 0]);
   },
 );

@@ -82,6 +82,7 @@ describe('the package that npm pack makes', () => {
 
   test('has a kvctl whose bundle loads no library at its start', () => {
     const bundle = read('dist/bundle/kvctl.js');
+    // The modules that the bundle requires at its top level.
     const loaded = bundle.match(/(?<=^(?:let \w+ = )?require\(")[^"]+/gm);
     expect(loaded?.filter((name) => !name.startsWith('node:'))).toEqual([]);
   });

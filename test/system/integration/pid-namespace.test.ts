@@ -1,3 +1,5 @@
+// `unshare` starts a new PID namespace without mounting a new /proc, so the process ids in /proc
+// are not those that the program sees. A `CommandGroup` must still end its command.
 import { spawnSync } from 'node:child_process';
 import { expect, test } from 'vitest';
 import { builtUrl } from '../../support/paths.js';
@@ -7,6 +9,7 @@ const canUnshare = spawnSync('unshare', [...UNSHARE, 'true']).status === 0;
 
 test.runIf(canUnshare)('a command is ended although /proc shows another PID namespace', () => {
   const module = builtUrl('cli/process/command-group.js');
+  // The guard, which would end the command if kvctl died, is a stub here.
   const script = `
     const { CommandGroup } = await import('${module}');
     const guard = { add() {}, delete() {} };

@@ -18,6 +18,7 @@ test.each(['QUORATE_DATA', 'QUORATE_CONFIG', 'QUORATE_IDENTITY'])(
     const cwd = tempFolder();
     const [port] = await freePorts(1);
     const env = { QUORATE_DATA: 'data', [variable]: `"${cwd}"` };
+    // The transcript is `EXIT CODE: OUTPUT`, and 2 means wrong usage.
     expect(await kvctlTranscript(`${SERVE}127.0.0.1:${port}`, { cwd, env })).toMatch(
       /^2: .*literal quotes/,
     );
@@ -46,6 +47,7 @@ test('a node still serves an existing folder whose path has quotes, and its advi
   const volume = join(cwd, 'volume');
   const [quoted, quotedFolder] = [`"${volume}"`, join(cwd, `"${volume}"`)];
   mkdirSync(quotedFolder, { recursive: true });
+  // With `./` in front, the path does not begin with a quote, so the node creates its data there.
   await runWithNode(`./${quoted}`, 'put greeting hello');
   const output = await runWithNode(quoted, 'get greeting');
   expect(output).toMatch(/^hello.*"warn".*QUORATE_DATA: the quotes are part/s);

@@ -72,6 +72,7 @@ describe('a difference between replicas', () => {
     });
     const n3 = fixture.cluster.node('n3');
     await n3.stop('SIGKILL');
+    // Behind n3's back, delete key/7, and replace key/8 with a version from November 2023.
     const store = await createLevelStoreOpener(join(fixture.cluster.folder, 'n3')).open();
     const batch = store.batch();
     batch.del(recordKey(Buffer.from('key/7')));
@@ -86,7 +87,10 @@ describe('a difference between replicas', () => {
     await store.close();
     n3.launch();
     await fixture.cluster.ready();
-    await eventually('n3 has its trees', async () => (await n3.status()).repair.treesReady);
+    await eventually(
+      'n3 has built its hash trees',
+      async () => (await n3.status()).repair.treesReady,
+    );
 
     const verify = await fixture.run('verify', '-o', 'json');
     expect(verify.code).toBe(8);
@@ -154,6 +158,7 @@ describe('a difference between replicas', () => {
   });
 
   test('from a damaged record is discarded when an operator accepts the loss', async () => {
+    // n3 is still down. Replace n1's record of key/9 with bytes that fail the checksum.
     const n1 = fixture.cluster.node('n1');
     await n1.stop('SIGKILL');
     const store = await createLevelStoreOpener(join(fixture.cluster.folder, 'n1')).open();
@@ -175,6 +180,7 @@ describe('a difference between replicas', () => {
       ),
     );
     client.close();
+    // Without --node, the flag is wrong usage. Doctor prints the complete command.
     expect(await fixture.run('repair', '--accept-loss')).toMatchObject({ code: 2 });
     const advised = adviceIn(
       (await fixture.run('doctor')).stdout,
@@ -202,7 +208,7 @@ describe('a network partition', () => {
 
   test('leaves all replicas equal after it has ended, even without reads', async () => {
     await fixture.kv.putMany(KEYS.map((key) => [key, 'first'] as const));
-    await fixture.cut(true);
+    await fixture.cut(/* isCut */ true);
     await fixture.kv.putMany(KEYS.slice(0, 100).map((key) => [key, 'second'] as const));
     await fixture.kv.delete('key/200');
     await eventually('n1 and n2 consider n3 dead', async () => {
@@ -215,7 +221,7 @@ describe('a network partition', () => {
       const believed = columns.find(({ id }) => id === 'n3')?.believed ?? [];
       return believed.every(({ status }) => status === 'dead');
     });
-    await fixture.cut(false);
+    await fixture.cut(/* isCut */ false);
     await eventually('all replicas are equal', async () => {
       const { code } = await fixture.run('verify');
       return code === 0;
@@ -223,7 +229,8 @@ describe('a network partition', () => {
     for (const node of fixture.cluster.nodes) {
       await eventually(`${node.id} has no pending hints`, async () => {
         const { hints, repairs } = await node.status();
-        // The SDK probes a silent node with reads, but of an absent key.
+        // `repairs` counts read repairs. The only reads were the probes of the SDK, which ask for
+        // an absent key and so repair nothing.
         expect(repairs).toBe(0);
         return hints.owed.length === 0;
       });
@@ -236,7 +243,7 @@ describe('a network partition', () => {
 });
 
 test('a damaged record of the only replica is found by verify --deep, and then by verify', async () => {
-  await using fixture = await Fixture.start([], 1);
+  await using fixture = await Fixture.start([], /* nodes */ 1);
   await fixture.kv.put('key', 'value');
   const node = fixture.cluster.node('n1');
   await node.stop();
@@ -249,6 +256,7 @@ test('a damaged record of the only replica is found by verify --deep, and then b
   node.launch();
   await fixture.cluster.ready();
 
+  // A plain verify compares only hash trees, so it sees no damage until --deep has read the disk.
   expect((await fixture.run('verify')).stderr).toContain('--deep checks the disk');
   const deep = await fixture.run('verify', '--deep', '-o', 'json');
   expect(JSON.parse(deep.stdout)).toMatchObject({

@@ -16,6 +16,7 @@ const CHANGES = [
   [ADD_TOKEN, TOKEN_FILE],
   ['cert renew admin --in prod', 'prod/admin.pem'],
 ] as const;
+// 61001 is an arbitrary id of another user.
 const canSetAcl = spawnSync('setfacl', ['-m', 'u:61001:r', tempFolder()]).status === 0;
 
 let cwd: string;
@@ -50,6 +51,7 @@ describe.runIf(canSetAcl)('an ACL', () => {
       shell(`setfacl -m u:61001:r ${TOKEN_FILE}; getfacl ${TOKEN_FILE}`),
       read(TOKEN_FILE),
     ];
+    // kvctl copies an ACL with `cp`, so put a `cp` that fails first in the path.
     mkdirSync(join(cwd, 'bin'));
     writeFileSync(join(cwd, 'bin/cp'), '#!/bin/sh\nexit 1\n', { mode: 0o755 });
     expect(await kvctl(ADD_TOKEN, { cwd, script: 'PATH=$PWD/bin:$PATH exec "$@"' })).toMatchObject({

@@ -100,6 +100,7 @@ describe.runIf(canExecuteAgain)('a node that can execute itself again', () => {
   test("keeps the operator's flags", async () => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
     const node = cluster.node();
+    // The heap is the old generation plus three semi-spaces.
     expect(await heapLimitWith(node, 'NODE_OPTIONS=--max-old-space-size=300 exec "$@"')).toBe(
       300 + 3 * 4,
     );
@@ -203,7 +204,8 @@ describe.runIf(canExecuteAgain)('a node that can execute itself again', () => {
   test('says if Node.js ignores NODE_OPTIONS in its second start, and its advice works', async () => {
     await using cluster = await ProcessCluster.create(1, ['--memory=192MiB']);
     const node = cluster.node();
-    // This stands for a binary with file capabilities, which always ignores the variable.
+    // Node.js ignores all of NODE_OPTIONS after a plain word. That imitates a binary with file
+    // capabilities, which always ignores the variable.
     preload(
       cluster,
       `const { execve } = process;
@@ -221,6 +223,7 @@ describe.runIf(canExecuteAgain)('a node that can execute itself again', () => {
     await using cluster = await ProcessCluster.create(1);
     preload(cluster, "console.log('preloaded');");
     const { args, nodeOptions: nodeFlags } = cluster.node();
+    // Print the flags of the pipe twice: while the node runs, and after it has ended.
     const script = `{
       "$@" & until grep -qs node.started log; do sleep 0.1; done
       grep flags /proc/self/fdinfo/1 >&2; kill $!; wait $!; grep flags /proc/self/fdinfo/1
@@ -234,6 +237,8 @@ describe.runIf(canExecuteAgain)('a node that can execute itself again', () => {
   });
 
   const UNSHARE = 'unshare --map-root-user --pid --fork --kill-child';
+  // Process 1 ignores signals for which it has no handler. Each row has preloaded code that sends
+  // SIGTERM at one point of the start.
   test.runIf(succeeds(`${UNSHARE} true`)).each([
     [
       'its first start loads kvctl',
@@ -259,6 +264,7 @@ describe.runIf(canExecuteAgain)('a node that can execute itself again', () => {
       () => child.exitCode !== null || node.log.includes('node.started'),
     );
     child.kill('SIGKILL');
+    // 143 is the exit code after SIGTERM.
     expect(child.exitCode).toBe(143);
   });
 });
