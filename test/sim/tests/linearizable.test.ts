@@ -76,7 +76,7 @@ describe('the linearizability checker', () => {
       write(`${i}`, 1, 100),
       read(`${i}`, 2, 101),
     ]);
-    const all = [...calls.flat(), read('never written', 102, 103)];
+    const all = [...calls.flat(), read(/* never written */ 'none', 102, 103)];
     expect(verdictOf(all, /* maxStates */ 100)).toBe('undecided');
     expect(verdictOf(all)).toBe('illegal');
   });
