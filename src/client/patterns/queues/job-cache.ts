@@ -1,6 +1,7 @@
 // A queue worker's cache of the oldest jobs that are due now or soon. Scans fill the cache, and a
-// watch keeps it current. A *full scan* starts at the beginning of the queue. It must skip the
-// tombstones of all finished jobs, so the rate of full scans is limited.
+// watch keeps it current. A *full scan* starts at the beginning of the queue, and makes the cache
+// complete. It is expensive, so `FullScanSchedule` decides when one is allowed and when one is
+// needed.
 //
 // A job's key starts with the time at which the job was first due, and its `name` is that key as
 // text. A job is outside the cache for one of three reasons:
@@ -13,6 +14,7 @@ import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
 import { compareVersions, type Version } from '../../../core/records/version.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
 import { DEFAULT_PAGE_SIZE } from '../../keys/bulk/scan.js';
+import { FULL_SCAN_INTERVAL_MS, FullScanSchedule } from './full-scan-schedule.js';
 import {
   AFTER_LAST_KEY,
   FIRST_KEY,
@@ -38,14 +40,6 @@ const MAX_READ_BYTES = 2 * 2 ** 20;
  * is read again.
  */
 const MAX_POSTPONED = 50_000;
-/**
- * The minimum interval between full scans. A job counts as due soon, and is cached, if it becomes
- * due within this time.
- */
-export const FULL_SCAN_INTERVAL_MS = 1_000;
-/** A worker may spend this fraction of its time on full scans. Slow scans lengthen the interval. */
-const FULL_SCAN_TIME_FRACTION = 0.1;
-const MAX_FULL_SCAN_INTERVAL_MS = 10_000;
 
 export type JobValue<T> = JobRecord<T> | UnreadableJob;
 
@@ -53,11 +47,12 @@ export type JobValue<T> = JobRecord<T> | UnreadableJob;
 export type NextJob<T> = FoundJob<JobValue<T>> | number;
 
 /**
- * A job in the cache. If `value` is undefined, the job has not been read yet, and `dueAtMs` may be
- * too early.
+ * A job in the cache. If `value` is undefined, the job has not been read yet. `dueAtMs` may then be
+ * the time in its key, which is too early if the job has been postponed.
  */
 export interface CandidateJob<T> extends FoundJob<JobValue<T> | undefined> {
   readonly name: string;
+  /** The hash of the name, by which workers divide the jobs among themselves. */
   readonly hash: number;
   readonly dueAtMs: number;
 }
@@ -75,48 +70,43 @@ interface RangeStrategy {
 
 /**
  * The oldest jobs of a queue, as one worker last saw them. The cache may be stale, which is safe
- * because the compare-and-set of a claim decides who runs a job.
+ * because a worker must win a compare-and-set (a *claim*) before it runs a job.
  *
  * Scans fetch only keys and versions, because they are repeated. A value is read just before its
  * job is claimed. A watch cannot replace scans: when a lease expires, nothing is written.
  *
- * The cache also tracks when the first job outside it becomes due. As long as a watch reports all
- * changes, no full scan is needed before then.
+ * Three methods scan. `reload` replaces the contents of the cache, `catchUp` does so only if the
+ * schedule needs it, and `extend` continues where a truncated cache ends.
  */
 export class JobCache<T> {
   /** The jobs by name. Each `reload` creates a new map. */
   jobs = new Map<string, CandidateJob<T>>();
   #cachedBytes = 0;
-  /**
-   * Jobs that are due later than their keys say, because they are running or waiting for a retry.
-   */
+  /** The size of the last value read, used to estimate the size of the next ones. */
+  #lastJobBytes = 0;
+
+  // The jobs outside the cache.
+  /** The postponed jobs by name. Keeping their due times saves reading them after each scan. */
   readonly #postponed = new Map<string, { readonly version: Version; readonly dueAtMs: number }>();
   /** The first key from which jobs may have been left out because the cache was full. */
   #truncatedAt: string | undefined;
-  /**
-   * Jobs that the scan in flight must ignore, because the scan may show an outdated state of them:
-   * the watch has reported a change since the scan started, or the worker has taken the job.
-   */
-  #superseded: Set<string> | undefined;
-  #lastFullScanAtMs = 0;
-  #fullScanIntervalMs = FULL_SCAN_INTERVAL_MS;
-  /** The size of the last value read, used to estimate the size of the next ones. */
-  #lastJobBytes = 0;
-  /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
-  readonly #taken = new Set<string>();
-  /** The key at which the last `reload` started. */
-  #scanStart = FIRST_KEY;
-  /** Whether a job may have been missed or dropped since the last full scan began. */
-  #isIncomplete = true;
   /**
    * The key at which the last full scan ended. Any jobs from there on are delayed, but their due
    * times are unknown. `catchUp` looks up the first of these jobs, and clears this field.
    */
   #unexploredFrom: string | undefined;
-  /** No job in `#postponed` is due before this time. */
-  #postponedDueAtMs = Infinity;
-  /** No other known job outside the cache is due before this time. */
-  #delayedDueAtMs = Infinity;
+  /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
+  readonly #taken = new Set<string>();
+
+  // The scans.
+  readonly #schedule = new FullScanSchedule(() => this.nowMs());
+  /** The key at which the last `reload` started. */
+  #scanStart = FIRST_KEY;
+  /**
+   * Jobs that the scan in flight must ignore, because the scan may show an outdated state of them:
+   * the watch has reported a change since the scan started, or the worker has taken the job.
+   */
+  #superseded: Set<string> | undefined;
 
   constructor(private readonly keys: QueueKeys<T>) {}
 
@@ -130,7 +120,7 @@ export class JobCache<T> {
     this.#postponed.delete(name);
     if (job === undefined) return false;
     const dueAtMs = dueAtMsOf(job.value);
-    const isNext = dueAtMs < Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs);
+    const isNext = dueAtMs < this.#schedule.firstUncachedDueAtMs;
     const isCached = this.#trackJob(name, job, dueAtMs);
     return isCached || isNext;
   }
@@ -146,13 +136,13 @@ export class JobCache<T> {
 
   /** Makes another full scan necessary, even if one is in flight. */
   invalidate(): void {
-    this.#isIncomplete = true;
+    this.#schedule.markCacheIncomplete();
   }
 
   /** Empties the cache. The next `reload` starts at the beginning of the queue. */
   reset(): void {
     this.#clear();
-    this.#lastFullScanAtMs = 0;
+    this.#schedule.allowNow();
     this.invalidate();
   }
 
@@ -164,7 +154,7 @@ export class JobCache<T> {
     if (this.#truncatedAt === undefined || this.jobs.size > MAX_CACHED_JOBS - PAGE_JOBS)
       return false;
     this.invalidate();
-    await this.#scanKeys(this.#truncatedAt, PAGE_JOBS, new Map(), signal);
+    await this.#scanKeys(this.#truncatedAt, PAGE_JOBS, /* previousJobs */ new Map(), signal);
     return true;
   }
 
@@ -197,7 +187,7 @@ export class JobCache<T> {
 
   /** Returns the time until the next full scan is allowed, or 0 or less if it is allowed now. */
   fullScanAllowedInMs(): number {
-    return this.#fullScanIntervalMs - Math.abs(this.nowMs() - this.#lastFullScanAtMs);
+    return this.#schedule.allowedInMs();
   }
 
   /**
@@ -206,6 +196,7 @@ export class JobCache<T> {
    */
   catchUpInMs(): number {
     const allowedInMs = this.fullScanAllowedInMs();
+    // Until the first delayed job has been looked up, it may be due at any time.
     if (this.#unexploredFrom !== undefined) return allowedInMs;
     return Math.max(allowedInMs, this.#fullScanNeededInMs());
   }
@@ -219,70 +210,65 @@ export class JobCache<T> {
     if (this.#unexploredFrom !== undefined && this.#fullScanNeededInMs() > 0) {
       const range = { gte: this.#unexploredFrom, lt: AFTER_LAST_KEY, keysOnly: true, limit: 1 };
       for await (const { key } of this.keys.jobs.scan({ ...range, signal }))
-        this.#delayedDueAtMs = Math.min(
-          this.#delayedDueAtMs,
-          parseOriginalDueAtMs(jobKeyToText(key)),
-        );
+        this.#schedule.addOtherJob(parseOriginalDueAtMs(jobKeyToText(key)));
       this.#unexploredFrom = undefined;
     }
-    // Recompute the minimum, because the earliest postponed job has usually been renewed or
-    // finished in the meantime.
-    this.#postponedDueAtMs = Infinity;
-    for (const { dueAtMs } of this.#postponed.values())
-      this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
+    // The earliest postponed job has usually been renewed or finished in the meantime.
+    this.#schedule.setPostponedJobs(this.#postponed.values());
     if (this.#fullScanNeededInMs() <= 0) await this.reload(count, signal);
   }
 
-  /**
-   * Returns the time until a full scan is needed: when a job outside the cache is due in less than
-   * `FULL_SCAN_INTERVAL_MS`.
-   */
+  /** A truncated cache always needs a full scan, because the jobs left out may be due. */
   #fullScanNeededInMs(): number {
-    if (this.#isIncomplete || this.#truncatedAt !== undefined) return 0;
-    return (
-      Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) -
-      FULL_SCAN_INTERVAL_MS +
-      1 -
-      this.nowMs()
-    );
+    return this.#truncatedAt === undefined ? this.#schedule.neededInMs() : 0;
   }
 
   /**
-   * Replaces the contents of the cache with a scan for `count` jobs, or for as many as it had. That
-   * is a full scan if one is allowed now, and otherwise starts at `#scanStart`.
+   * Empties the cache, and scans `count` jobs into it, or as many as it had if that is more. It
+   * uses a full scan if one is allowed now.
    */
-  async reload(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
+  reload(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
+    const wanted = Math.max(count, this.jobs.size);
+    return this.fullScanAllowedInMs() <= 0
+      ? this.#reloadFully(wanted, signal, ranges)
+      : this.#reloadPartly(wanted, signal, ranges);
+  }
+
+  async #reloadFully(wanted: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
     const { connection } = this.keys;
-    const startedAtMs = connection.nowMs();
-    const before = this.#clear();
-    const isFullScan = this.fullScanAllowedInMs() <= 0;
-    const firstCachedName = [...before.keys()].sort()[0] ?? this.#scanStart;
-    // Only a full scan can make the cache complete.
-    this.#isIncomplete = !isFullScan;
-    if (isFullScan) {
-      this.#scanStart = FIRST_KEY;
-      this.#unexploredFrom = formatSortable(this.nowMs() + FULL_SCAN_INTERVAL_MS);
-      this.#delayedDueAtMs = Infinity;
-    } else if (ranges !== undefined || firstCachedName < this.#scanStart) {
-      // Move the start back if the cache had an earlier job. A worker that claims ranges also moves
-      // it forward, past the tombstones of finished jobs.
-      this.#scanStart = firstCachedName;
-    }
-    await this.#scanKeys(this.#scanStart, Math.max(count, before.size), before, signal, ranges);
-    if (!isFullScan) return;
-    this.#lastFullScanAtMs = this.nowMs();
+    const startedAtMonotonicMs = connection.nowMs();
+    const previousJobs = this.#clear();
+    this.#schedule.onScanStarted();
+    this.#scanStart = FIRST_KEY;
+    this.#unexploredFrom = this.#endOfDueSoonKeys();
+    await this.#scanKeys(FIRST_KEY, wanted, previousJobs, signal, ranges);
+    const endedAtMs = this.nowMs();
+    // A job whose due time has passed is no longer postponed.
     for (const [name, { dueAtMs }] of this.#postponed)
-      if (dueAtMs < this.#lastFullScanAtMs) this.#postponed.delete(name);
-    const everyMs = (connection.nowMs() - startedAtMs) / FULL_SCAN_TIME_FRACTION;
-    this.#fullScanIntervalMs = Math.min(
-      Math.max(FULL_SCAN_INTERVAL_MS, everyMs),
-      MAX_FULL_SCAN_INTERVAL_MS,
-    );
+      if (dueAtMs < endedAtMs) this.#postponed.delete(name);
+    this.#schedule.onScanEnded(endedAtMs, connection.nowMs() - startedAtMonotonicMs);
+  }
+
+  /** Scans from `#scanStart`. Jobs before that key are missed, so a full scan is still needed. */
+  async #reloadPartly(wanted: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
+    const previousJobs = this.#clear();
+    this.invalidate();
+    // The start moves back if the cache had an earlier job. For a worker that claims ranges, it
+    // also moves forward, past the tombstones of finished jobs.
+    const firstCachedName = [...previousJobs.keys()].sort()[0] ?? this.#scanStart;
+    if (firstCachedName < this.#scanStart || ranges !== undefined)
+      this.#scanStart = firstCachedName;
+    await this.#scanKeys(this.#scanStart, wanted, previousJobs, signal, ranges);
+  }
+
+  /** Returns the key at which scans end. The jobs from there on are delayed. */
+  #endOfDueSoonKeys(): string {
+    return formatSortable(this.nowMs() + FULL_SCAN_INTERVAL_MS);
   }
 
   /**
-   * Scans about `wanted` jobs into the cache. Jobs that are unchanged since `previousJobs` keep
-   * their cached values.
+   * Scans about `wanted` jobs into the cache, from the key `gte` on. Jobs that are unchanged since
+   * `previousJobs` keep their cached values.
    */
   async #scanKeys(
     gte: string,
@@ -292,7 +278,7 @@ export class JobCache<T> {
     ranges?: RangeStrategy,
   ): Promise<void> {
     this.#truncatedAt = undefined;
-    const lt = formatSortable(this.nowMs() + FULL_SCAN_INTERVAL_MS);
+    const lt = this.#endOfDueSoonKeys();
     const superseded = new Set(this.#taken);
     this.#superseded = superseded;
     // The limit leaves room for the keys that will be skipped, and for one more key that shows
@@ -300,7 +286,8 @@ export class JobCache<T> {
     const limit = wanted + superseded.size + this.#postponed.size + 1;
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
     // Replicas always differ on jobs that are being processed, and QUORUM would reread those jobs
-    // one by one. A worker that claims ranges therefore scans at ONE, except in a full scan.
+    // one by one. A worker that claims ranges therefore scans at ONE, unless it starts at the
+    // beginning of the queue.
     const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
     let addedCount = 0;
@@ -340,7 +327,8 @@ export class JobCache<T> {
     signal: AbortSignal,
     ranges?: RangeStrategy,
   ): Promise<FoundJob<JobValue<T>> | undefined> {
-    // Choose the run of unread jobs from `first` on that probably fits in the byte budget.
+    // Choose the run of unread jobs from `first` on that probably fits in the byte budget. Adding 1
+    // to the job size avoids a division by zero.
     const byteBudget = Math.min(MAX_READ_BYTES, MAX_CACHED_BYTES - this.#cachedBytes);
     const maxJobs = Math.min(
       Math.max(Math.floor(byteBudget / (this.#lastJobBytes + 1)), 1),
@@ -406,8 +394,11 @@ export class JobCache<T> {
       const isPostponed = isDueLater && parseOriginalDueAtMs(name) <= soonMs;
       if (isPostponed && this.#postponed.size < MAX_POSTPONED) {
         this.#postponed.set(name, { version, dueAtMs });
-        this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
-      } else this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, dueAtMs);
+        this.#schedule.addPostponedJob(dueAtMs);
+      } else {
+        // The job is delayed, is past the truncation, or does not fit in `#postponed`.
+        this.#schedule.addOtherJob(dueAtMs);
+      }
       return false;
     }
     if (isNew && this.jobs.size >= MAX_CACHED_JOBS) {
@@ -416,6 +407,7 @@ export class JobCache<T> {
     }
     this.#postponed.delete(name);
     this.#cachedBytes -= bytesOf(this.jobs.get(name)?.value);
+    // A value that does not fit is left out, and is read again when the job is taken.
     const cachedValue = this.#cachedBytes + bytesOf(value) <= MAX_CACHED_BYTES ? value : undefined;
     this.#cachedBytes += bytesOf(cachedValue);
     this.jobs.set(name, {
@@ -461,10 +453,12 @@ function parseOriginalDueAtMs(name: string): number {
   return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;
 }
 
+/** An invalid value is due at once, so that a worker takes it and moves it out of the queue. */
 function dueAtMsOf(value: JobValue<unknown>): number {
   return value instanceof UnreadableJob ? 0 : value.dueAtMs;
 }
 
+/** Returns the id of the claim that a worker has made on the job, if any. */
 export function claimOf(value: JobValue<unknown>): string | undefined {
   return value instanceof UnreadableJob ? undefined : value.claim;
 }

@@ -7,6 +7,7 @@ import type { CancelTimer } from '../../../io/ports/timers.js';
 import { perConnection } from '../../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { viewOf } from '../../keys/view.js';
+import { FULL_SCAN_INTERVAL_MS } from './full-scan-schedule.js';
 import { JobClaim, WORKER_DIED } from './job-claim.js';
 import {
   jobKeyToText,
@@ -18,7 +19,7 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import { JobSharding } from './job-sharding.js';
-import { JobCache, PAGE_JOBS, FULL_SCAN_INTERVAL_MS, type JobValue } from './job-cache.js';
+import { JobCache, PAGE_JOBS, type JobValue } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { ClaimTerms, JobReceipt } from './remote-job.js';
 import { getWorkerScheduler } from './worker-scheduler.js';

@@ -1,7 +1,8 @@
 import { CombinedSignal } from '../../../core/signals.js';
 import type { QueueKeys } from './job-record.js';
 import { JobRanges } from './job-ranges.js';
-import { JobCache, FULL_SCAN_INTERVAL_MS, type NextJob } from './job-cache.js';
+import { FULL_SCAN_INTERVAL_MS } from './full-scan-schedule.js';
+import { JobCache, type NextJob } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { JobSharding } from './job-sharding.js';
 
