@@ -12,13 +12,11 @@ import type { RequestLimits } from './request-limits.js';
  * overload.
  */
 export interface WindowedRequest extends WindowTicket, KeyWrite {
+  /** `limits.permits` is the connection's limit on requests of this kind. */
   readonly limits: RequestLimits;
   /** Whether this is a LINEARIZABLE write that counts against its key's limit. */
   readonly needsKeyWindow: boolean;
-  /**
-   * Tells `start` whether the request had to wait. `RequestWindow.add` sets it just before
-   * returning, so it is still false if the request starts at once.
-   */
+  /** Tells `start` whether the request had to wait. */
   hasWaited: boolean;
   /** When {@link WindowedRequest.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
@@ -31,8 +29,11 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
   joinKeyOrder(): boolean;
   /** Called when `wakeAtMs` has passed, so that the request can time out, retry or hedge. */
   wake(nowMs: number): void;
+  /** Fails the request. */
   abort(cause: unknown, message: string): void;
+  /** Called at the connection's first handshake with a node. */
   onConnected(nowMs: number): void;
+  /** Called when the connection finds that its endpoints now belong to another cluster. */
   onClusterReplaced(): void;
 }
 
@@ -52,6 +53,7 @@ export class RequestWindow {
   /** A linked list of all requests: those in flight, then the waiting ones, oldest first. */
   #first: WindowedRequest | undefined;
   #last: WindowedRequest | undefined;
+  /** The boundary between the two parts of the list. Undefined if no request is in flight. */
   #lastInFlight: WindowedRequest | undefined;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
@@ -66,12 +68,14 @@ export class RequestWindow {
 
   /** Registers a new request, and starts it once its key's call order and the limits allow. */
   add(request: WindowedRequest, nowMs: number): void {
-    this.#link(request, this.#last);
+    this.#insertAfter(request, this.#last);
+    // Closing the connection waits for the pending requests.
     this.connection.pending.begin();
     if (request.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = request.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, request.wakeAtMs);
     if (!this.#isTickScheduled) this.#scheduleTick();
     if (request.joinKeyOrder()) this.acquirePermit(request, nowMs);
+    // If the request could start at once, it has done so by now. Any later start follows a wait.
     request.hasWaited = true;
   }
 
@@ -92,7 +96,7 @@ export class RequestWindow {
   markInFlight(request: WindowedRequest): void {
     if (request.previous !== this.#lastInFlight) {
       this.#unlink(request);
-      this.#link(request, this.#lastInFlight);
+      this.#insertAfter(request, this.#lastInFlight);
     }
     this.#lastInFlight = request;
   }
@@ -148,7 +152,8 @@ export class RequestWindow {
     return all;
   }
 
-  #link(request: WindowedRequest, previous: WindowedRequest | undefined): void {
+  /** Inserts `request` after `previous`, or at the front if `previous` is undefined. */
+  #insertAfter(request: WindowedRequest, previous: WindowedRequest | undefined): void {
     const next = previous === undefined ? this.#first : previous.next;
     request.previous = previous;
     request.next = next;

@@ -10,11 +10,12 @@ import type { Clock } from '../../io/ports/clock.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { readStoredRecord } from '../repair-source.js';
 
-const TIMEOUT_MS = 10_000;
+const READ_TIMEOUT_MS = 10_000;
 
 interface IntentPorts {
+  /** The local replica, through the same interface as the sources. */
   readonly self: Peer;
-  /** The local replica. `openRecords.intents` lists the intents that it currently stores. */
+  /** The local replica's Paxos state. `openRecords.intents` lists the keys that have an intent. */
   readonly promises: Pick<LocalReplica, 'openRecords'>;
   readonly keyGroups: boolean;
   readonly clock: Clock;
@@ -86,14 +87,15 @@ export class MissedIntents {
     // If `newest` is a plain write, this attaches the latest intent that is found in `copies`.
     const merged = withMissedIntent(key, newest, copies) as Uint8Array;
     if (compareRecords(merged, localRecord) >= 0) return new KeyRecord(key, merged);
-    // The local record already has another intent attached, and wins the tie between equal
-    // versions. The replica would ignore the merged record, so the rebuild must wait.
+    // The local record already has another intent attached. Both records have the same version, and
+    // the local one wins the tie, so the replica would ignore the merged record. The rebuild must
+    // wait until a transaction's decision has resolved the conflict.
     throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');
   }
 
   async #read(peer: Peer, key: Uint8Array): Promise<Uint8Array | undefined> {
     const { clock, placementVersion } = this.ports;
-    const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+    const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
     const keyHash = hashKey(key, this.ports.keyGroups);
     const read = await readStoredRecord(peer, key, keyHash, placementVersion(), deadlineMs);
     if (isReplicaFailure(read)) throw new KvError(read.code, `${peer.nodeId}: ${read.message}`);

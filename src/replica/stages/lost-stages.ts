@@ -8,11 +8,11 @@ export interface LostStages {
 
 /**
  * Finds the stages that a replica must discard without learning their outcome, because it has lost
- * one of their partitions.
+ * the data of a partition in which they have a key.
  *
  * A discarded stage may have committed, and this replica would then lack its records. So the
- * stage's other partitions count as lost too, which may affect further stages. A rebuild restores
- * all these partitions, from sources that first release their own stages.
+ * stage's other partitions count as lost too, which may affect further stages. A rebuild copies all
+ * these partitions back from other replicas, which first release their own stages.
  */
 export function findLostStages(
   stages: readonly Stage[],

@@ -1,5 +1,9 @@
-// The replica's side of staged commits (coordinator/transactions/README.md): when it votes for a
-// stage, and how it releases one.
+// The replica's side of staged commits (coordinator/transactions/README.md). It handles three kinds
+// of call, which differ in their `source`. The key of each is that of the transaction's decision.
+//
+// - `stage` asks the replica to vote for a stage, by storing it.
+// - `release` replaces the stage with the decision and, after a commit, with the new records.
+// - `drop` deletes a stage without storing a decision, if the vote has failed or was withdrawn.
 
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isProposalUnchanged } from '../../core/paxos/accept-guard.js';
@@ -22,6 +26,7 @@ import { assertMayDropStage, assertMayVote, assertReleased } from './stage-invar
 const NO_VOTE = refused('REFUSED', 'the replica cannot vote for the staged transaction');
 const NO_KEYS: readonly StagedKey[] = [];
 
+/** The inherited `known` is the replica's in-memory state, which includes the table of stages. */
 interface StageDeps extends CommitDeps {
   readonly store: { readonly space?: StoreSpace | undefined };
   readonly bounds: QueueBounds;
@@ -43,8 +48,11 @@ interface Step {
  * call, then {@link decide} and {@link write}, and after the sync {@link respond} or
  * {@link respondWithFailure}.
  *
- * These calls and the group's ordinary writes (`records`) are decided in the order of their
- * arrival. So one batch can release a stage, and add the next stage for the same keys.
+ * These calls and the group's ordinary writes (`records`) are accepted or refused in the order of
+ * their arrival. So one batch can release a stage, and add the next stage for the same keys.
+ *
+ * For each key, `records.stateOf` has the record on disk (`stored`), the newer record that the
+ * group will write (`winner`), and a `failure` if the key cannot be read.
  */
 export class StageGroup {
   readonly #steps: Step[] = [];
@@ -70,19 +78,20 @@ export class StageGroup {
       : undefined;
     this.#steps.push({ call, slot, position: this.records.length, candidate, refusal: undefined });
     const stage = asksForVote ? candidate : known.stages.find(call);
+    // If the stage survives this release, the replica must not wait for another.
     if (stage !== undefined && call.source === 'release') stage.expectsNoRelease = true;
     return stage?.writes ?? NO_KEYS;
   }
 
-  /** Decides the calls, each after the writes that came before it. */
+  /** Accepts or refuses each call, after doing the same for the writes that came before it. */
   decide(): void {
     for (const step of this.#steps) {
       this.records.decide(step.position);
-      step.refusal = this.records.stateOf(step.call).failure ?? this.#decideStep(step);
+      step.refusal = this.records.stateOf(step.call).failure ?? this.#runStep(step);
     }
   }
 
-  #decideStep({ call, candidate }: Step): ReplicaFailure | undefined {
+  #runStep({ call, candidate }: Step): ReplicaFailure | undefined {
     if (call.source === 'release') return this.#release(call);
     if (call.source === 'drop') return this.#drop(call);
     return candidate === undefined ? outOfBounds('record') : this.#vote(candidate, call);
@@ -92,13 +101,14 @@ export class StageGroup {
     const { known, mayStage, promises } = this.deps;
     const votes =
       mayStage() &&
+      // The commit must not fall into a backup snapshot that is already closed.
       readWallMs(stage.record, VERSION_OFFSET) > known.stages.closedUpToMs &&
       this.hasSeenNoRound(stage) &&
       stage.writes.every((write) => this.mayLock(write, call)) &&
       this.reserveSpace(stage);
     if (!votes) return NO_VOTE;
     assertMayVote(stage, this.records, promises);
-    // As for a guarded accept, a rebuild that copies from this replica must wait for this batch.
+    // If another replica starts to rebuild from this one, it must wait until this vote is on disk.
     this.guards.isAnyUnsynced = true;
     known.stages.add(stage);
     this.#added.push(stage);
@@ -107,8 +117,8 @@ export class StageGroup {
 
   /**
    * Whether this replica has no trace of the transaction: no decision, promise or stage, and no
-   * horizon that could have dropped a decision. An earlier round would have learned that this
-   * replica has no stage, and may have aborted the transaction for that reason.
+   * horizon that could have dropped a decision. An earlier Paxos round on the decision would have
+   * learned that this replica has no stage, and may have aborted the transaction for that reason.
    */
   hasSeenNoRound(stage: Stage): boolean {
     const { known, promises, horizons } = this.deps;
@@ -137,7 +147,11 @@ export class StageGroup {
     );
   }
 
-  /** Whether the replica serves the key, and no rebuild has expired the call. */
+  /**
+   * Whether the replica serves the key, its record is not corrupt, and the call is recent enough.
+   * The call's `guard` tells its age. A call that was sent before another replica began to rebuild
+   * from this one has expired, because that replica may have lost its vote for the stage.
+   */
   #mayAnswerFor({ key, keyHash }: StagedKey, { guard, placementVersion }: ApplyCall): boolean {
     const { known, checkPlacement } = this.deps;
     if (guard === undefined || !this.guards.isUnexpired(guard, keyHash)) return false;
@@ -157,8 +171,12 @@ export class StageGroup {
     return promises.checkWrite(write, current) === undefined;
   }
 
-  /** Whether the replica has nothing newer than the write's base, and could store its record. */
+  /**
+   * Whether the replica has nothing newer than the record from which the coordinator built the
+   * write, and could store the write's record.
+   */
   #buildsOn(write: StagedKey, current: Uint8Array | undefined): boolean {
+    // `committed` is the horizon in effect. `promised` is the highest that may take effect next.
     const { promised, committed } = this.deps.horizons.of(partitionOf(write.keyHash));
     return (
       isProposalUnchanged(write, current, committed) &&
@@ -175,7 +193,7 @@ export class StageGroup {
     const { known, store, bounds } = this.deps;
     // Stages stay in memory, so their total size is limited to half of the write queue's.
     if (known.stages.bytes + record.length > bounds.queueBytes / 2) return false;
-    return store.space?.admit(2 * record.length, 'new') ?? true;
+    return store.space?.admit(2 * record.length, /* kind */ 'new') ?? true;
   }
 
   /**
@@ -218,6 +236,7 @@ export class StageGroup {
   write(batch: StoreBatch): void {
     for (const stage of this.#removed) {
       if (stage.isSynced) batch.del(stageKey(stage.key));
+      // Note each key for which this batch writes something other than the stage's record.
       for (const write of stage.writes)
         write.isSuperseded ||= this.records.stateOf(write).winner !== write.record;
     }

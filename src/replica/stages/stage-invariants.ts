@@ -1,5 +1,8 @@
 // Assertions about a replica's stages. The numbered premises are those of "Why stages are correct"
 // in coordinator/transactions/README.md.
+//
+// A stage's own `key` is the key of its transaction's decision, and its `writes` are the keys that
+// it locks. `group` holds the writes of the group commit that is being prepared.
 
 import { invariant, isThorough } from '../../core/invariant.js';
 import { compareRecords, hasIntent } from '../../core/records/record.js';
@@ -45,15 +48,17 @@ export function assertReleased(stage: Stage, group: RecordGroup, horizons: Horiz
 }
 
 /**
- * A committed stage is released, and never dropped (premise 1). This is checked only if
- * `isThorough()`, because the survivor of a rescue may commit a stage that the other replicas had
- * refused.
+ * A committed stage is released, and never *dropped*, which means deleted without storing a
+ * decision (premise 1).
+ *
+ * There is one legitimate exception: the survivor of a rescue may commit a stage that the other
+ * replicas had refused. So this is checked only if the thorough assertions are turned on.
  */
 export function assertMayDropStage(stage: Stage): void {
   if (isThorough()) invariant(!stage.isCommitted, 'a committed stage would be dropped');
 }
 
-/** The key's record, including the writes that the group has decided so far. */
+/** The key's record: the newest that the group will write (`winner`), or else the one on disk. */
 function currentOf(key: HashedKey, group: RecordGroup): Uint8Array | undefined {
   const { winner, stored } = group.stateOf(key);
   return winner ?? stored;

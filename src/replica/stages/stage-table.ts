@@ -19,8 +19,9 @@ const DISCARDED = refused('UNAVAILABLE', 'the replica is reloading or rebuilding
 /**
  * The in-memory index of a replica's stages, by decision key and by the keys that they lock.
  *
- * A group commit changes the table before its batch is on disk. Writes join that batch or a later
- * one, so they look up the state after the batch. Reads look up the state on disk.
+ * A group commit changes the table before its batch of writes is on disk (the *batch in flight*).
+ * Writes join that batch or a later one, so they look up the state after the batch. Reads look up
+ * the state on disk.
  */
 export class StageTable {
   /** Called when the table stops being empty. */
@@ -28,15 +29,17 @@ export class StageTable {
   /** The encoded size of all stages. */
   bytes = 0;
   /**
-   * The time of the latest snapshot that has closed. A stage with a version up to this time gets no
-   * vote, because its commit would be missing from that snapshot.
+   * The time of the latest backup snapshot for which {@link closeUpTo} was called. A stage with a
+   * version up to this time gets no vote, because its commit would be missing from that snapshot.
    */
   closedUpToMs = 0;
+  /** The stages, by the hash of their decision key. Entries of one bucket are linked by `next`. */
   readonly #stages = new HashChains<Stage>();
+  /** The keys that the stages lock, by their hash. */
   readonly #keys = new HashChains<StagedKey>();
   /**
-   * By key hash: the number of writes and prepares that a stage has delayed, and that have not run
-   * yet.
+   * By key hash: the number of writes and Paxos prepares that a stage has delayed, and that have
+   * not run yet.
    */
   readonly #waitingWriters = new Map<number, number>();
 
@@ -76,6 +79,9 @@ export class StageTable {
     return this.#waitingWriters.size > 0 && this.#waitingWriters.has(keyHash);
   }
 
+  /**
+   * Call this with 1 when a stage delays a write or prepare, and with -1 once that call has run.
+   */
   countWaitingWriter({ keyHash }: HashedKey, change: 1 | -1): void {
     const count = (this.#waitingWriters.get(keyHash) ?? 0) + change;
     if (count === 0) this.#waitingWriters.delete(keyHash);
@@ -119,6 +125,7 @@ export class StageTable {
     if (this.size === 1) this.onFirstStage();
   }
 
+  /** Removes a stage, and wakes the calls that wait for it. With a `failure`, those calls fail. */
   remove(stage: Stage, failure?: ReplicaFailure): void {
     this.#stages.delete(stage);
     for (const write of stage.writes) this.#keys.delete(write);
@@ -148,6 +155,7 @@ export class StageTable {
     );
     for (const stage of this.list()) if (!onDisk.has(stage)) this.discard(stage);
     for (const stage of onDisk) {
+      // The release may have been missed or lost, so the replica must find out the decision itself.
       stage.expectsNoRelease = true;
       if (this.find(stage) === undefined) this.add(stage);
     }

@@ -1,3 +1,10 @@
+// One stage as a replica holds it in memory. The replica votes for a transaction by storing its
+// stage, which locks the transaction's keys. The stage normally stays until its release, which
+// stores the decision and, after a commit, the new records.
+//
+// If the release does not arrive, the replica *recovers* the stage: it runs a Paxos round to learn
+// the decision.
+
 import { NO_BYTES } from '../../core/bytes.js';
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -15,9 +22,11 @@ import {
 import type { ApplyCall, HashedKey, ReplicaFailure } from '../../io/messages/peer.js';
 
 /**
- * One key of a stage, with its new record. At the release, this object also serves as the call that
- * stores the record. Its source is `copy`, as for a repair, because the record is committed by
- * then.
+ * One key of a stage, with its new record.
+ *
+ * At the release, this object also serves as the `ApplyCall` that stores the record, which is the
+ * purpose of the first four fields and of `onApplied`. The source `copy` marks a record that is
+ * already committed, as in a repair.
  */
 export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   readonly source = 'copy';
@@ -26,12 +35,16 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   readonly traceparent = NO_BYTES;
   readonly key: Uint8Array;
   readonly keyHash: KeyHash;
+  /**
+   * The header of the record from which the coordinator built `record`. Empty if there was none.
+   */
   readonly base: Uint8Array;
+  /** The tombstone GC horizon of the replica from which `base` was read. */
   readonly horizon: Uint8Array;
   readonly record: Uint8Array;
   /**
-   * Whether the batch of the release may have stored a newer record for the key. A read must then
-   * consult the store as well.
+   * Whether the group commit that releases the stage may have stored a newer record for the key. A
+   * read cannot just return `record` then, and must consult the store as well.
    */
   isSuperseded = false;
   /** The link of the hash chain in `StageTable`. */
@@ -54,7 +67,8 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
 
 /**
  * The state of the replica's vote. It is kept only in memory, so after a restart every vote is
- * `binding`.
+ * `binding`. Only the vote of the coordinator's own replica starts as `tentative`. It can still be
+ * withdrawn, so that a coordinator that is cut off from the others does not keep its keys locked.
  *
  *   state      meaning                                            next
  *   tentative  the coordinator's own vote, not relied on yet      any other
@@ -90,8 +104,8 @@ export class Stage implements Chained<Stage> {
   /** How long the stage has been waiting for its release, as counted by `StageWatchdog`. */
   ageMs = 0;
   /**
-   * Set once a release has arrived, or the store was reopened. If the stage still exists then, no
-   * further release will come, so it is recovered without the usual wait.
+   * Set once a release has arrived, or the store was reopened. If the stage still exists then, the
+   * release has failed or may have been missed. The stage is recovered without waiting for another.
    */
   expectsNoRelease = false;
   /** The link of the hash chain in `StageTable`. */
@@ -121,6 +135,7 @@ export class Stage implements Chained<Stage> {
     /** The key of the transaction's decision. */
     readonly key: Uint8Array,
     readonly keyHash: KeyHash,
+    /** The encoded stage. Its version is the version at which the transaction would commit. */
     readonly record: Uint8Array,
     { coordinatorId, writes }: StageBody,
     keyGroups: boolean,
@@ -166,6 +181,7 @@ export class Stage implements Chained<Stage> {
     return this.#disk === 'removing' || this.#disk === 'canceled';
   }
 
+  /** Whether any call is waiting for this stage. */
   get isAwaited(): boolean {
     return this.#waiters !== undefined;
   }
@@ -226,8 +242,8 @@ export class Stage implements Chained<Stage> {
   }
 
   /**
-   * Waits until the stage is removed. Resolves to a failure if the stage is discarded, or if the
-   * waiting calls are refused because a recovery has failed.
+   * Waits until the stage is removed. Resolves to a failure if the stage is removed without a known
+   * outcome, or if the waiting calls are refused because a recovery has failed.
    */
   async whenReleased(): Wait {
     while (this.#finalWaitResult === undefined) {

@@ -24,8 +24,8 @@ export function hasPassed(
 
 /**
  * Returns the page as it would be after the release of `writes`, which must be committed and in the
- * scan's range. The page is cut short if it would exceed the scan's limits. `page` must list its
- * entries, and not be a digest.
+ * scan's range. The page is cut short if it would exceed the scan's limits, but keeps at least one
+ * entry. `page` must list its entries, and not be just a hash of them.
  */
 export function withStagedWrites(
   page: ReplicaPage,
@@ -36,6 +36,7 @@ export function withStagedWrites(
     .filter(({ key }) => hasPassed(request, page.scannedTo, key))
     .map(({ key, keyHash, record }) => ({
       key,
+      // `whole` is the set of partitions for which the scan wants values, and not only headers.
       record: hasPartition(request.whole, partitionOf(keyHash)) ? record : extendedHeaderOf(record),
     }));
   const direction = request.reverse ? -1 : 1;
@@ -50,6 +51,7 @@ export function withStagedWrites(
     if (last !== undefined && compareKeys(last, entry.key) === 0) continue;
     bytes += entry.key.length + entry.record.length;
     if (last !== undefined && (entries.length === request.limit || bytes > request.maxBytes)) {
+      // The page is full, and now ends at `last`. Its list of damaged keys must end there too.
       const corrupt = page.corrupt.filter((key) => hasPassed(request, last, key));
       return { kind: 'page', entries, corrupt, scannedTo: last };
     }

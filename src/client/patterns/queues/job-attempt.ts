@@ -38,7 +38,7 @@ export interface WorkerContext<T> extends QueueKeys<T> {
   readonly report: (error: unknown, job?: Job) => void;
   /** Fires when the worker stops claiming jobs. */
   readonly stopping: AbortSignal;
-  /** Fires when the deadline of `stop` has passed. */
+  /** Fires when the timeout of `worker.stop` has passed. */
   readonly aborting: AbortSignal;
 }
 
@@ -57,9 +57,12 @@ export function warnOfFailedJob<T>(queue: QueueKeys<T>, job: Job, thrown: unknow
 
 /**
  * One attempt at a job. A claim postpones the job's due time by the lease duration, so if the
- * worker dies, the job simply becomes due again. After the time limit or `close`, a handler that
- * does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt stores its result without
- * waiting for the handler.
+ * worker dies, the job simply becomes due again.
+ *
+ * Four events *interrupt* the handler, by firing its `job.signal`: the job's time limit,
+ * `kv.close`, the timeout of `worker.stop`, and the loss of the lease. After the first two, a
+ * handler that does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt stores its
+ * result without waiting for the handler.
  */
 export class JobAttempt<T> {
   readonly startedAtMs: number;
@@ -71,8 +74,8 @@ export class JobAttempt<T> {
   /** Controls the `job.signal` that the handler receives. */
   readonly #controller: AbortController;
   /**
-   * Whether the signal had fired by the time the handler ended. Also true if the handler was
-   * abandoned.
+   * Whether the signal had fired by the time the handler ended. The initial value is for an
+   * abandoned handler, which has not ended.
    */
   #wasInterrupted = true;
   /**
@@ -132,23 +135,26 @@ export class JobAttempt<T> {
     const { connection, retries, backoffMs, aborting } = this.context;
     const { closingSignal } = connection;
     const previousAttempts = this.found.value.attempts;
+    // If the job has no attempts left, its last attempt stored no result, so its worker has died.
     if (previousAttempts > retries) return this.#moveToDeadLetters(WORKER_DIED);
-    if (aborting.aborted || closingSignal.aborted) return this.requeueWithoutPenalty(0);
-    const thrown = await this.#superviseHandler(handler);
+    if (aborting.aborted || closingSignal.aborted)
+      return this.requeueWithoutPenalty(/* delayMs */ 0);
+    const errorText = await this.#superviseHandler(handler);
     onHandled();
     // A handler whose signal has fired may have returned in the middle of its work.
-    if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
+    if (errorText === undefined && !this.#wasInterrupted) return this.#finish();
     const reason: unknown = this.#controller.signal.reason;
     // A shutdown is not the job's fault, so an interrupted job is requeued. But `retries: 0`
     // promises that no job is completed twice. Such a job is requeued only if the handler threw
     // after the deadline of `stop`, which shows that the work was not completed. A throw after
     // `close` proves nothing, because all of the handler's requests fail then.
-    const threwAfterStopDeadline = thrown !== undefined && reason === aborting.reason;
+    const threwAfterStopDeadline = errorText !== undefined && reason === aborting.reason;
     const mayRunAgain = retries > 0 || threwAfterStopDeadline;
     const isShutdown = this.#wasInterrupted && (aborting.aborted || closingSignal.aborted);
-    if (isShutdown && mayRunAgain && !this.#timeoutError) return this.requeueWithoutPenalty(0);
+    if (isShutdown && mayRunAgain && !this.#timeoutError)
+      return this.requeueWithoutPenalty(/* delayMs */ 0);
     if (previousAttempts === retries)
-      return this.#moveToDeadLetters(thrown ?? formatThrown(reason, MAX_ERROR_LENGTH));
+      return this.#moveToDeadLetters(errorText ?? formatThrown(reason, MAX_ERROR_LENGTH));
     return this.#requeue(previousAttempts + 1, backoffAfter(previousAttempts + 1, backoffMs));
   }
 
@@ -198,8 +204,8 @@ export class JobAttempt<T> {
       this.#renewals.stop();
       unlinkFromSignal(aborting, onStopDeadline);
       unlinkFromSignal(connection.closingSignal, onClose);
-      // The Set behind `closingSignal` keeps removed members until a full garbage collection (see
-      // `LinkedList`), so `onClose` must not refer to this attempt any longer.
+      // The signal keeps its listeners in a Set, whose removed members can stay in memory until a
+      // full garbage collection. So `onClose` must not keep this attempt and its data alive.
       onClose.abort = ignore;
       cancelTimeout?.();
       this.#cancelGrace?.();
@@ -244,6 +250,8 @@ export class JobAttempt<T> {
       onLost: (reason) => {
         const error = new KvError('TIMED_OUT', 'The lease on the job was lost.');
         this.#abort(error);
+        // Only `expired` is an error to report: no renewal succeeded in time. In the other cases,
+        // the job was taken over or removed, or this machine was asleep.
         if (reason === 'expired') report(error);
       },
     };
@@ -252,6 +260,7 @@ export class JobAttempt<T> {
 
   /** Deletes the completed job, even if another worker has claimed it in the meantime. */
   async #finish(): Promise<void> {
+    // Requests through `leased` do not wait behind those of the application.
     const { jobs, ids } = this.context.leased;
     // A job with a caller-supplied id has an index entry in `ids`. The entry is deleted first, or
     // is given an expiry if the job has `keepIdMs`. A crash between the two writes then only makes
@@ -263,7 +272,7 @@ export class JobAttempt<T> {
       await this.#withRetries(() =>
         ids.cas(id, { expect: { value: this.name }, ttlMs }, nextIdEntry),
       );
-    // A plain delete is cheaper, but a renewal that is still in flight could overwrite it.
+    // A QUORUM delete is cheaper, but a renewal that is still in flight could overwrite it.
     const consistency = this.#wasRenewed ? 'LINEARIZABLE' : 'QUORUM';
     await this.#withRetries(() => jobs.delete(this.found.key, { consistency }));
     this.isFinished = true;
@@ -295,8 +304,9 @@ export class JobAttempt<T> {
         return await request();
       } catch (error) {
         if (isLastTry || !isTransient(error)) throw error;
-        // After the plain delete of a finished job, its key refuses requests that were sent
-        // earlier. That is expected, so retry immediately without reporting it.
+        // When a worker finishes a job with a QUORUM delete, the key loses its deduplication table,
+        // and refuses compare-and-sets that were stamped earlier. That is expected, so retry
+        // immediately without reporting it.
         if (failures === 0 && error.code === 'REFUSED') continue;
         report(error);
         await connection.pause(connection.backoffMs(failures), stopping);

@@ -1,4 +1,8 @@
-// The conditional writes with which a worker takes a job, keeps it and gives it up.
+// The conditional writes with which a queue worker takes a job, keeps it and gives it up.
+//
+// A job can be claimed from its `dueAtMs` on. A claim moves that time to the end of the worker's
+// *lease*, so the job of a dead worker becomes due again. A job that has run out of attempts is
+// moved to a separate key, as a *dead letter*.
 
 import type { Version } from '../../../core/records/version.js';
 import { bytesCodec } from '../../api/codecs/codec.js';
@@ -21,10 +25,12 @@ export const MIN_JOB_LEASE_MS = 100;
 export const MAX_JOB_LEASE_MS = 86_400_000;
 /** The error in the dead letter of a job whose lease expired during its last attempt. */
 export const WORKER_DIED = 'The worker died or lost its connection.';
+/** Keeps the backoff factor finite, however many attempts a job has had. */
+const MAX_DOUBLINGS = 32;
 
 /** Returns the delay after the given attempt has failed. The first attempt is 1. */
 export function backoffAfter(attempt: number, backoffMs: number): number {
-  return Math.min(backoffMs * 2 ** Math.min(attempt - 1, 32), MAX_BACKOFF_MS);
+  return Math.min(backoffMs * 2 ** Math.min(attempt - 1, MAX_DOUBLINGS), MAX_BACKOFF_MS);
 }
 
 /**
@@ -58,10 +64,12 @@ export class JobClaim<T> {
     const next = {
       data: value.data,
       dueAtMs: this.#wallTimeAfter(leaseMs),
+      // A job gets `retries + 1` attempts, so with more than `retries` it has none left.
       attempts: value.attempts + (value.attempts > retries ? 0 : 1),
       claim: this.id,
       keepIdMs: value.keepIdMs,
     };
+    // Encode the record here, so that `#lastWrite` can keep the same bytes.
     const bytes = encodeValue(this.#codec, next);
     const encodedJobs = this.keys.jobs.withCodec(bytesCodec);
     const result = await encodedJobs.cas(this.key, { expect: { version } }, bytes);
@@ -92,7 +100,7 @@ export class JobClaim<T> {
   }
 
   toDeadLetter({ data, attempts, keepIdMs }: JobRecord<T>, error: string): object {
-    const failedAtMs = this.#wallTimeAfter(0);
+    const failedAtMs = this.#wallTimeAfter(/* delayMs */ 0);
     return { data, attempts, error: error.slice(0, MAX_ERROR_LENGTH), failedAtMs, keepIdMs };
   }
 
@@ -101,6 +109,7 @@ export class JobClaim<T> {
    * steps.
    */
   async moveToDeadLetters(error: string, leaseMs: number): Promise<boolean> {
+    // The renewal checks that the claim still holds the job, and keeps it during the two writes.
     const held = await this.#renew(leaseMs);
     if (held === undefined) return false;
     const letter = this.toDeadLetter(held, error);
@@ -128,6 +137,7 @@ export class JobClaim<T> {
     update: (held: JobRecord<T>) => JobRecord<T> | undefined,
     options?: TransactionOptions,
   ): Promise<JobRecord<T> | undefined> {
+    // Requests through `leased` do not wait behind those of the application.
     const { jobs } = this.keys.leased;
     const written = this.#lastWrite;
     let entry = written
@@ -145,6 +155,7 @@ export class JobClaim<T> {
     return undefined;
   }
 
+  /** Due times use the cluster's clock, which is the time in a newly stamped version. */
   #wallTimeAfter(delayMs: number): number {
     return this.keys.connection.stamp().wallMs + delayMs;
   }

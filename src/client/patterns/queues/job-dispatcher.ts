@@ -18,7 +18,7 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
-import { JobSharding } from './job-sharding.js';
+import { JobSharding, STEAL_AFTER_MS } from './job-sharding.js';
 import { JobCache, PAGE_JOBS, type JobValue } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
 import type { ClaimTerms, JobReceipt } from './remote-job.js';
@@ -46,6 +46,7 @@ export interface ClaimOptions extends ClaimTerms {
 export interface ClaimedJob {
   readonly id: string;
   readonly data: unknown;
+  /** Lets the remote worker renew or finish the job later. */
   readonly receipt: JobReceipt;
 }
 
@@ -82,17 +83,21 @@ export async function claimJob(
 class JobDispatcher {
   /** In order of arrival. */
   readonly #waiters = new Set<Waiter>();
+  /** Divides the jobs among the active workers, so that they rarely claim the same job. */
   readonly #sharding: JobSharding;
   readonly #cache: JobCache<unknown>;
+  /** Keeps `#cache` current, and picks the next job from it. */
   readonly #watch: JobWatch<unknown>;
   readonly #stopping = new AbortController();
   #cancelIdleStop: CancelTimer | undefined;
+  /** Ends the sleep of `#run`. */
   #wake: (() => void) | undefined;
 
   constructor(private readonly keys: QueueKeys<unknown>) {
     this.#sharding = new JobSharding(keys.connection);
     this.#cache = new JobCache(keys);
     this.#watch = new JobWatch(keys, this.#cache, this.#sharding);
+    // The signal calls `this.abort` when the connection starts to close.
     linkToSignal(keys.connection.closingSignal, this);
     void this.#runWatch();
     void this.#run();
@@ -101,7 +106,7 @@ class JobDispatcher {
   claim(options: ClaimOptions): Promise<ClaimedJob | undefined> {
     const { connection } = this.keys;
     const { signal, waitMs } = options;
-    this.#markBusy();
+    this.#clearIdle();
     return new Promise((resolve, reject) => {
       // If a claim is in flight, `#assign` ends the wait, because it may have to requeue the job.
       const onAbort = { abort: () => waiter.isClaiming || waiter.resolve(undefined) };
@@ -133,17 +138,19 @@ class JobDispatcher {
     const { connection, prefix } = this.keys;
     this.#stopping.abort();
     for (const waiter of this.#listUnserved()) waiter.resolve(undefined);
-    this.#markBusy();
+    this.#clearIdle();
     getDispatchers(connection).byPrefix.delete(prefix);
     unlinkFromSignal(connection.closingSignal, this);
     this.#wake?.();
   }
 
-  #markBusy(): void {
+  /** Undoes `#markIdle`. */
+  #clearIdle(): void {
     this.#cancelIdleStop?.();
     getDispatchers(this.keys.connection).idle.delete(this);
   }
 
+  /** Schedules the stop of this dispatcher, which has no waiters left. */
   #markIdle(): void {
     if (this.#stopping.signal.aborted) return;
     const { connection } = this.keys;
@@ -184,7 +191,8 @@ class JobDispatcher {
   }
 
   /**
-   * Starts the claim of one job, or ends the waits that have timed out. Returns how long to sleep.
+   * Starts the claim of one job, or ends the waits that have timed out. Returns how many
+   * milliseconds to sleep, or Infinity to sleep until woken.
    */
   async #dispatch(): Promise<number> {
     const { connection } = this.keys;
@@ -193,16 +201,19 @@ class JobDispatcher {
     if (waiting.length === 0) return Infinity;
     const nowMs = connection.nowMs();
     const timedOut = waiting.filter(({ untilMs }) => untilMs <= nowMs);
+    // Scan the queue if the cache may be missing jobs. `isFast` would make the scan larger.
     await this.#watch.refresh(/* isFast */ false, signal);
     // A job that is assigned to another worker is normally left to that worker for a short time. A
     // waiter that has timed out cannot wait that long, so it steals the job at once.
-    let next = await this.#watch.next(signal, timedOut.length > 0 ? 0 : undefined);
+    const stealAfterMs = timedOut.length > 0 ? 0 : STEAL_AFTER_MS;
+    // `next` is a job, or the milliseconds until there may be one.
+    let next = await this.#watch.next(signal, stealAfterMs);
     // A request with `waitMs: 0` must find a job that was added just before it. The watch may not
     // have reported that job yet, so scan the queue.
     if (typeof next === 'number' && timedOut.some(({ waitMs }) => waitMs === 0)) {
       const reload = () => this.#cache.reload(PAGE_JOBS, signal);
       await getWorkerScheduler(connection).runScan(reload, signal);
-      next = await this.#watch.next(signal, 0);
+      next = await this.#watch.next(signal, /* stealAfterMs */ 0);
     }
     if (typeof next !== 'number') {
       void this.#assign(next);
@@ -210,6 +221,7 @@ class JobDispatcher {
     }
     for (const waiter of timedOut) waiter.resolve(undefined);
     const endsMs = this.#listUnserved().map(({ untilMs }) => untilMs - connection.nowMs());
+    // Sleep for at least 1 ms between searches, but not beyond the end of any wait.
     return Math.min(Math.max(next, 1), ...endsMs);
   }
 
@@ -241,6 +253,7 @@ class JobDispatcher {
         waiter.reject(error);
       }
     }
+    // The dispatcher does not follow a job after its claim, so it is done with the job either way.
     this.#cache.onJobEnded(jobKeyToText(key), /* isDeleted */ false);
     this.#wake?.();
   }
@@ -254,18 +267,19 @@ class JobDispatcher {
   ): Promise<ClaimedJob | undefined> {
     const { key, value } = found;
     const claim = new JobClaim(this.keys, key, this.#sharding.newClaimId());
-    const giveBack = () => claim.requeue(value.attempts, 0);
+    const giveBack = () => claim.requeue(value.attempts, /* delayMs */ 0);
     const hasWon = await claim.take(found, leaseMs, retries).catch((error: KvError) => {
       // The claim may have taken effect and used up an attempt, so try to undo it. If that fails
       // too, the job becomes due when the lease expires.
       if (error.outcome === 'unknown') giveBack().catch(() => {});
-      // Another worker has finished the job with a plain delete, after which the key refuses
-      // conditional writes that were sent earlier.
+      // Another worker has finished the job with a QUORUM delete. The key has thereby lost its
+      // deduplication table, and refuses compare-and-sets that were stamped earlier.
       if (error.code === 'REFUSED') return false;
       throw error;
     });
     this.#watch.onClaimResult(hasWon);
     if (!hasWon) return undefined;
+    // If the job has no attempts left, its last attempt stored no result, so its worker has died.
     if (value.attempts > retries) {
       await claim.moveToDeadLetters(WORKER_DIED, leaseMs);
       return undefined;

@@ -1,4 +1,9 @@
-// Validates a new job, and builds the keys that add it.
+// Validates a new job of a queue, and builds the writes that add it.
+//
+// A job with a caller-supplied id also gets an *index entry* in `ids`, which maps the id to the
+// job's key. The id is in use while that job exists, or its *dead letter* (what remains of a job
+// that has run out of attempts). After the job has succeeded (the state `done`), the id stays in
+// use for `keepIdMs`.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
@@ -47,9 +52,11 @@ export function checkJob<T>(
       throw invalidArgument('id', `has ${idBytes} bytes, must have 1 to ${MAX_ID_BYTES}`);
   }
   const delayMs = checkInteger('delayMs', options.delayMs ?? 0, 0, MAX_TTL_MS);
+  // 0 means the same as no `keepIdMs`.
   const keepIdMs = checkInteger('keepIdMs', options.keepIdMs ?? 0, 0, MAX_TTL_MS) || undefined;
   if (keepIdMs && id === undefined) throw invalidArgument('keepIdMs', 'requires id');
   const json = encodeJson(data, connection.strict);
+  // Leave room for the job's other fields.
   const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
   if (json.length > limit)
     throw invalidArgument('data', `has ${json.length} bytes, the limit is ${limit}`);
@@ -63,6 +70,7 @@ export function checkJob<T>(
  */
 export class JobInsert<T> implements PatternInsert {
   readonly connection: Connection;
+  /** Equal for jobs with the same id in the same queue, so that their commits take turns. */
   readonly conflictsOn: string | undefined;
   /** The job's key. Each attempt at the commit generates a new key. */
   key = '';
@@ -103,14 +111,17 @@ export class JobInsert<T> implements PatternInsert {
   async expand(inserts: readonly this[], request: TransactionOptions): Promise<Expansion> {
     const { jobs, ids, connection } = this.keys;
     const { id } = this.job;
+    // Due times use the cluster's clock, which is known only after the first handshake with a node.
     if (!connection.hasConnected)
       await connection.waitUntilConnected(request.timeoutMs, request.signal);
     const { key, record } = this.createRecord();
     const write = { kind: 'put', value: jsonCodec.encode(record) } as const;
+    // An empty `expect` means no condition. The job's key is new, so it needs none.
     const put = { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write };
     if (id === undefined) return { items: [put] };
     const idEntry = await ids.getEntry(id, { ...request, consistency: 'LINEARIZABLE' });
     this.#existingState = idEntry && (await this.#readState(idEntry, request));
+    // The commit's other jobs with this id find the id in use.
     for (const later of inserts.slice(1)) later.#existingState = this.result.state;
     const idItem = { key: viewOf(ids).storedKey(id), expect: expectVersion(idEntry?.version) };
     // If the id is in use, write nothing, and only check that its index entry is unchanged.
@@ -124,12 +135,14 @@ export class JobInsert<T> implements PatternInsert {
     request: TransactionOptions,
   ): Promise<JobState | 'done' | undefined> {
     const { jobs, dead, connection } = this.keys;
+    // An empty entry names no job.
     if (key === '' || key === this.requeuedKey) return undefined;
     const options = { ...request, consistency: 'LINEARIZABLE' } as const;
     // Read the job first, because a dead letter is written before its job is deleted.
     const job = await jobs.get(key, options);
     if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
     if (await dead.withCodec(bytesCodec).getEntry(key, options)) return 'dead';
+    // The job is gone. Its entry has an expiry only if the job succeeded and had `keepIdMs`.
     return expiresAtMs === undefined ? undefined : 'done';
   }
 }

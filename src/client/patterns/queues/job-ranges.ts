@@ -32,13 +32,15 @@ interface Range {
 
 /**
  * Cuts the backlog into ranges of consecutive jobs. The boundaries depend on the hashes of the
- * keys, so all workers agree on them.
+ * keys, so all workers agree on them. A worker picks a free range and tries to *claim* its first
+ * job, with a compare-and-set. If it wins, it works through the range. If not, it tries another.
  *
  * Nothing is stored or reserved: a range counts as busy if it has changed since the previous scan.
  * The range of a slow or dead worker therefore soon becomes free again, and a wrong guess only
  * costs failed claims.
  */
 export class JobRanges<T> {
+  /** The job names of each range that looked free at the last scan, oldest range first. */
   #freeRanges: string[][] = [];
   /**
    * The names of the jobs in this worker's range. The jobs before `#nextIndex` have been handed
@@ -53,10 +55,10 @@ export class JobRanges<T> {
    * for the result, because a failed claim gives the whole range up.
    */
   #firstClaimJob: string | undefined;
-  /** Whether other workers appear to be competing for the backlog. */
-  #sawConflict = false;
   /** When the job in `#firstClaimJob` was handed out. */
   #firstClaimAtMs = 0;
+  /** Whether other workers appear to be competing for the backlog. */
+  #sawConflict = false;
   /**
    * Set while all ranges appear to be busy. After this time, the worker steals the second half of a
    * busy range.
@@ -67,6 +69,7 @@ export class JobRanges<T> {
     private readonly connection: Connection,
     private readonly cache: JobCache<T>,
   ) {
+    // There is no previous scan to compare with, so all ranges look free.
     this.#planRanges(cache.jobs);
   }
 
@@ -94,6 +97,7 @@ export class JobRanges<T> {
       const job = cache.jobs.get(name);
       const isDue = job !== undefined && job.dueAtMs <= cache.nowMs();
       if (!isDue) continue;
+      // The cache uses this object's `lastJobName` and `onConflict`.
       const found = await cache.take(job, signal, this);
       if (!found) continue;
       if (!this.#hasWon) {
@@ -126,7 +130,7 @@ export class JobRanges<T> {
     } else {
       // All ranges are still busy after the wait, so steal the second half of a random one.
       const { jobs } = nonEmpty[this.#randomIndex(nonEmpty.length)] as Range;
-      this.#freeRanges = [jobs.slice(jobs.length >> 1)];
+      this.#freeRanges = [jobs.slice(Math.floor(jobs.length / 2))];
     }
     this.#startRange();
   }
@@ -169,8 +173,8 @@ export class JobRanges<T> {
   }
 
   #startRange(): void {
-    // If there is competition, choose at random. Workers that all tried the oldest range would
-    // mostly conflict.
+    // Without competition, take the oldest range. With competition, choose at random, because
+    // workers that all tried the oldest range would mostly conflict.
     const choices = this.#sawConflict ? this.#freeRanges.length : 1;
     this.#range = this.#freeRanges.splice(this.#randomIndex(choices), 1)[0] ?? [];
     this.#nextIndex = 0;
@@ -197,6 +201,7 @@ function splitIntoRanges(before: CachedJobs, now: CachedJobs, wallMs: number): R
   const ranges = [range];
   for (const [index, name] of names.entries()) {
     const [old, job] = [before.get(name), now.get(name)];
+    // The job has been deleted, or has changed.
     const isBusy = !job || (!!old && compareVersions(old.version, job.version) !== 0);
     const startsRange =
       isPossibleBoundary[index] &&

@@ -3,7 +3,7 @@
 // its value.
 
 import { KvError } from '../../../core/errors.js';
-import type { Version } from '../../../core/records/version.js';
+import { MAX_WALL_MS, type Version } from '../../../core/records/version.js';
 import { jsonCodec, parseJsonFields, type Codec } from '../../api/codecs/codec.js';
 import { isTransient } from '../../api/failures.js';
 import type { Kv } from '../../api/types/kv.js';
@@ -12,8 +12,8 @@ import { formatSortable } from '../pattern-context.js';
 import type { JobState } from '../../api/types/queues.js';
 
 /**
- * The namespaces of one queue. Workers of all releases share these keys, and drop fields that they
- * do not know.
+ * The namespaces of one queue. Workers of all SDK releases share these keys. A worker that rewrites
+ * a value drops the fields that it does not know.
  */
 export interface QueueKeys<T> {
   /** The stored prefix of the queue, for messages. */
@@ -29,8 +29,9 @@ export interface QueueKeys<T> {
    */
   readonly dead: Kv<unknown>;
   /**
-   * `id/ID`: the key of the job that has this caller-supplied id. Earlier releases may leave stale
-   * entries. After a job with `keepIdMs` has succeeded, its entry stays until it expires.
+   * `id/ID`: the key of the job that has this caller-supplied id. Earlier SDK releases may leave an
+   * entry whose job is gone. After a job with `keepIdMs` has succeeded, its entry stays until it
+   * expires.
    */
   readonly ids: Kv<string>;
   /** `unreadable/KEY`: a value that was found under `job/KEY` but is not a valid job. */
@@ -71,13 +72,15 @@ export interface FoundJob<Value> {
 
 /**
  * The part of the maximum value size that is reserved for the fields other than `data`. Most of it
- * is for a dead letter, because JSON needs up to 6 bytes per character of an error message.
+ * is for a dead letter's error message: `MAX_ERROR_LENGTH` characters, of up to 6 bytes each in
+ * JSON.
  */
 export const BOOKKEEPING_BYTES = 2_048;
 export const MAX_ERROR_LENGTH = 300;
 /** Job keys start with a timestamp, so they sort between this key and `AFTER_LAST_KEY`. */
 export const FIRST_KEY = '\0';
-export const AFTER_LAST_KEY = formatSortable(2 ** 48);
+/** The first timestamp that is too large for a version, and so for any job, as key text. */
+export const AFTER_LAST_KEY = formatSortable(MAX_WALL_MS + 1);
 
 /**
  * Creates the codec for jobs. Decoding never throws, because one bad value would otherwise abort
@@ -105,6 +108,7 @@ export function createJobCodec<T>(): Codec<JobRecord<T> | UnreadableJob> {
 
 /**
  * Returns a job's state at the wall time `nowMs`. A job whose lease has expired is waiting again.
+ * An invalid value counts as dead, because a worker will turn it into a dead letter.
  */
 export function stateOf(job: JobRecord<unknown> | UnreadableJob, nowMs: number): JobState {
   if (job instanceof UnreadableJob) return 'dead';
@@ -138,7 +142,7 @@ export async function moveUnreadableJob(
   try {
     await unreadable.put(key, value.value);
     await dead.put(key, { attempts: 0, error, failedAtMs: connection.stamp().wallMs });
-    await jobs.cas(key, { expect: { version } }, undefined);
+    await jobs.cas(key, { expect: { version } }, /* delete */ undefined);
   } catch (cause) {
     if (isTransient(cause)) throw cause;
     return new KvError('INVALID_ARGUMENT', `${problem}, and could not be set aside.`, { cause });

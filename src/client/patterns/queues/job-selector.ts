@@ -8,6 +8,10 @@ import type { JobSharding } from './job-sharding.js';
 
 /** A fast worker switches to claiming ranges when at least this many jobs are due. */
 const MIN_JOBS_FOR_RANGES = 128;
+/** How long a worker that has become too slow for ranges stays with the watch. */
+const RANGES_COOLDOWN_MS = FULL_SCAN_INTERVAL_MS;
+/** The longest that one call of `runWatch` sleeps. A change of strategy ends the sleep early. */
+const WATCH_SLEEP_MS = FULL_SCAN_INTERVAL_MS;
 
 /**
  * Selects the job that a queue worker should try to claim next, using one of two strategies:
@@ -33,6 +37,7 @@ export class JobSelector<T> {
 
   constructor(
     private readonly keys: QueueKeys<T>,
+    /** Tells the watch strategy which jobs to leave to other workers. */
     sharding: JobSharding,
   ) {
     this.#cache = new JobCache(keys);
@@ -47,7 +52,8 @@ export class JobSelector<T> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
       this.#switchTo(undefined);
-      this.#noRangesUntilMs = connection.nowMs() + FULL_SCAN_INTERVAL_MS;
+      this.#noRangesUntilMs = connection.nowMs() + RANGES_COOLDOWN_MS;
+      // No watch has kept the cache current, so start over with a scan of the whole queue.
       this.#cache.reset();
     }
     if (this.#ranges === undefined) {
@@ -59,6 +65,7 @@ export class JobSelector<T> {
     if (this.#ranges !== undefined) {
       const job = await this.#ranges.next(signal);
       if (job !== undefined) return job;
+      // The backlog is gone.
       this.#switchTo(undefined);
     }
     return this.#watch.next(signal);
@@ -71,9 +78,9 @@ export class JobSelector<T> {
   }
 
   /**
-   * Records that the worker has postponed its claim of this job. The ranges stop waiting for that
-   * claim, as if the job had ended. The cache still counts the job as taken, so the worker must
-   * call {@link onJobEnded} later.
+   * Records that the worker will claim this job only later. `JobRanges` may be holding back the
+   * rest of a range until that claim's result, and now stops doing so. The cache still counts the
+   * job as taken, so the worker must call {@link onJobEnded} later.
    */
   onJobDeferred(name: string): void {
     this.#ranges?.onJobEnded(name);
@@ -87,11 +94,12 @@ export class JobSelector<T> {
 
   /**
    * Runs the watch, or sleeps while ranges are in use. Call it repeatedly until `stopping` fires.
+   * It calls `onChange` when `next` may have a new job.
    */
   async runWatch(stopping: AbortSignal, onChange: () => void): Promise<void> {
     const switched = this.#switched.signal;
     if (this.#ranges !== undefined)
-      return this.keys.connection.pause(FULL_SCAN_INTERVAL_MS, stopping, switched);
+      return this.keys.connection.pause(WATCH_SLEEP_MS, stopping, switched);
     const ending = new CombinedSignal(stopping, switched);
     try {
       await this.#watch.runWatch(ending.signal, onChange);
@@ -103,7 +111,10 @@ export class JobSelector<T> {
     }
   }
 
-  /** Changes the strategy, and interrupts `runWatch` so that it starts or stops the watch. */
+  /**
+   * Changes the strategy to `ranges`, or to the watch if that is undefined. Interrupts `runWatch`,
+   * so that it starts or stops the watch.
+   */
   #switchTo(ranges: JobRanges<T> | undefined): void {
     this.#ranges = ranges;
     this.#watch.onInterrupted();

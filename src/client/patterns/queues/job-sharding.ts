@@ -1,4 +1,5 @@
-// Reduces claim conflicts between the workers of a job queue.
+// A queue worker *claims* a job with a compare-and-set before it runs the job. This file keeps the
+// workers from all claiming the same job, in which case all but one would fail.
 
 import { hash32 } from '../../../core/records/hash.js';
 import type { Connection } from '../../connection/connection.js';

@@ -1,8 +1,11 @@
-// The default strategy by which a queue worker selects jobs. A watch of the queue keeps the
-// worker's cache of the oldest jobs current, and the worker chooses from that cache.
+// The default strategy by which a queue worker selects the jobs that it tries to *claim* with a
+// compare-and-set. A watch of the queue keeps the worker's cache of the oldest jobs current, and
+// the worker chooses from that cache. A *full scan* refills the cache from the beginning of the
+// queue.
 //
 // A `resolved` event says that the watch has delivered all writes up to a given time. While these
-// events keep arriving, the watch is *trusted*, and no periodic full scans are needed.
+// events keep arriving, the watch is *trusted*, and no periodic full scans are needed. A `reset`
+// event says that the watch may have missed changes.
 
 import { KvError } from '../../../core/errors.js';
 import { FIRST_KEY, jobKeyToText, type QueueKeys } from './job-record.js';
@@ -38,7 +41,10 @@ const UNSUPPORTED_RETRY_MS = 60_000;
  * full scans resume.
  */
 const TRUST_DURATION_MS = 5_000;
+/** To *steal* a job is to claim it although it is assigned to another worker. */
 const NEVER_STEAL = Infinity;
+/** After a failed claim, the next job is chosen among this many. */
+const MAX_CHOICE_WIDTH = PAGE_JOBS;
 
 /** Selects jobs one at a time. The watch reports new jobs, and the claims of other workers. */
 export class JobWatch<T> {
@@ -50,7 +56,10 @@ export class JobWatch<T> {
    * starts a scan.
    */
   #gap: 'watch-stopped' | 'needs-full-scan' | undefined;
-  /** The wall time at which the first `resolved` arrived after the watch started or was reset. */
+  /**
+   * The wall time at which the first `resolved` arrived after the watch started or was reset. The
+   * watch was certainly running by then. Infinity until that event.
+   */
   #startedAtMs = Infinity;
   /** The monotonic time until which the watch is trusted. Undefined until it is first trusted. */
   #trustedUntilMs: number | undefined;
@@ -62,7 +71,10 @@ export class JobWatch<T> {
     private readonly sharding: JobSharding,
   ) {}
 
-  /** Records that the watch was stopped deliberately, and misses changes until it runs again. */
+  /**
+   * Records that the watch was stopped deliberately, because the worker has changed its strategy.
+   * Changes are missed until the watch runs again.
+   */
   onInterrupted(): void {
     this.#gap = 'watch-stopped';
     this.#stopTrusting();
@@ -112,7 +124,7 @@ export class JobWatch<T> {
    * would mostly conflict. Each success narrows it again.
    */
   onClaimResult(hasWon: boolean): void {
-    this.#choiceWidth = hasWon ? Math.max(this.#choiceWidth - 1, 1) : PAGE_JOBS;
+    this.#choiceWidth = hasWon ? Math.max(this.#choiceWidth - 1, 1) : MAX_CHOICE_WIDTH;
   }
 
   /**
@@ -135,8 +147,8 @@ export class JobWatch<T> {
         const claim = job && claimOf(job.value);
         if (claim) this.sharding.recordClaim(claim);
         if (this.cache.applyChange(jobKeyToText(change.key), job)) onChange();
-        // A failed claim sets `#choiceWidth` to `PAGE_JOBS`, and each success lowers it by one.
-        const isUncontended = this.#choiceWidth < PAGE_JOBS - WINS_BEFORE_PAUSING;
+        // A failed claim sets `#choiceWidth` to its maximum, and each success lowers it by one.
+        const isUncontended = this.#choiceWidth < MAX_CHOICE_WIDTH - WINS_BEFORE_PAUSING;
         // Pause only at the end of a page, which is where the resume token changes.
         if (change.token !== token && this.cache.jobs.size > BACKLOG_JOBS && isUncontended)
           await connection.pause(BACKLOG_PAUSE_MS, signal);
@@ -160,17 +172,17 @@ export class JobWatch<T> {
    * - n1 has stored the job before the watch starts on n1, so the watch does not report it.
    * - n2 and n3 do not have the job yet, so a full scan that reads from them does not find it.
    *
-   * Once `atMs` is later than the start of the watch, a full scan does find such a job. Only then
-   * is the watch trusted, and one more full scan completes the cache.
+   * Once `resolvedAtMs` is later than the start of the watch, a full scan does find such a job.
+   * Only then is the watch trusted, and one more full scan completes the cache.
    */
-  #onResolved(atMs: number): boolean {
+  #onResolved(resolvedAtMs: number): boolean {
     const { connection } = this.keys;
     const hasResumed = this.#gap === 'watch-stopped';
     if (hasResumed) this.#gap = 'needs-full-scan';
     // Taking the minimum also handles a clock that is set back.
     this.#startedAtMs = Math.min(this.#startedAtMs, connection.wallMs());
     const wasTrusted = this.#trustedUntilMs !== undefined;
-    const isTooEarlyToTrust = !wasTrusted && atMs <= this.#startedAtMs;
+    const isTooEarlyToTrust = !wasTrusted && resolvedAtMs <= this.#startedAtMs;
     if (isTooEarlyToTrust) return hasResumed;
     this.#trustedUntilMs = connection.nowMs() + TRUST_DURATION_MS;
     if (wasTrusted) return false;
@@ -192,6 +204,7 @@ export class JobWatch<T> {
   #refreshInMs(): number {
     if (this.#gap === 'needs-full-scan') return 0;
     const { cache } = this;
+    // Even with a trusted watch, a scan is needed when a job outside the cache is due soon.
     const catchUpInMs = cache.catchUpInMs();
     // No periodic full scan is due while the watch is trusted, or too soon after the previous full
     // scan.

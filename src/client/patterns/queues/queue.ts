@@ -82,8 +82,11 @@ export function createJobQueue<T>(
   const rawDeadLetters = dead.withCodec(bytesCodec);
   const createInsert = (data: T, options: AddOptions) =>
     new JobInsert(keys, checkJob(connection, data, options, schema));
+  // Commits a transaction that adds the job, together with any other checks and writes in `items`.
   const commit = (items: readonly TransactionItem[], insert: JobInsert<T>) =>
-    runLinearizable(viewOf(jobs), {}, (retry) => commitConditionally(retry, items, [insert]));
+    runLinearizable(viewOf(jobs), /* options */ {}, (retry) =>
+      commitConditionally(retry, items, [insert]),
+    );
   const add = async (insert: JobInsert<T>): Promise<AddResult<JobState | 'done'>> => {
     // Due times use the cluster's clock, which is known only after the first handshake with a node.
     if (!connection.hasConnected) await connection.waitUntilConnected(context.timeoutMs);
@@ -102,12 +105,17 @@ export function createJobQueue<T>(
     const { data, keepIdMs } = parseJsonFields<DeadLetter<T> & AddOptions>(letter?.value);
     if (data === undefined) return undefined;
     const customId = parseCustomId(key);
-    const insert = new JobInsert(keys, { data, id: customId, delayMs: 0, keepIdMs }, key);
+    const insert = new JobInsert(
+      keys,
+      { data, id: customId, delayMs: 0, keepIdMs },
+      /* requeuedKey */ key,
+    );
     const write = { kind: 'delete' } as const;
     const deletions = [
       { key: viewOf(dead).storedKey(key), expect: expectVersion(letter?.version), write },
       // A worker may have crashed between writing the dead letter and deleting the job. The next
-      // worker would then write the dead letter again, so delete the old job too.
+      // worker would then write the dead letter again, so delete the old job too. An empty `expect`
+      // means no condition.
       { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write },
     ];
     try {
@@ -124,8 +132,10 @@ export function createJobQueue<T>(
     });
     return newId;
   };
+  // Deletes a job or dead letter, and everything that belongs to it. `key` is `findKey(id)`.
   const remove = async (id: string, key: string): Promise<void> => {
-    // Delete an unreadable value first, because its dead letter is the only pointer to it.
+    // If the job was set aside under `unreadable/`, delete that value first, because its dead
+    // letter is the only pointer to it.
     await unreadable.delete(key);
     const hasIndexEntry = key !== id;
     try {
@@ -155,6 +165,7 @@ export function createJobQueue<T>(
         return true;
       }),
   };
+  // `extra` catches a surplus argument, such as misplaced options, so that it can be reported.
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(connection, 'queue.add', extra);
@@ -167,8 +178,9 @@ export function createJobQueue<T>(
     work(handler, options = {}) {
       checkFunction('handler', handler);
       if (schema === undefined) return startWorker(keys, handler, options);
+      // The schema gets a copy, so that it cannot change the data that a requeue writes back.
       const parseAndHandle: JobHandler<T> = (data, job) =>
-        handler(parseWith(schema, 'data', cloneJson(data, false)), job);
+        handler(parseWith(schema, 'data', cloneJson(data, /* strict */ false)), job);
       return startWorker(keys, parseAndHandle, options);
     },
     async stats(extra?: unknown) {
@@ -227,8 +239,8 @@ function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
 
 /**
  * Scans only the entries that exist at the start. A caller may retry each dead letter as it
- * iterates, and a job that fails again would make the scan endless. The new dead letter has a
- * higher version than any that the first pass has seen, so the second pass skips it.
+ * iterates, and a job that fails again would make the scan endless. So a first pass finds the
+ * highest version. A new dead letter has a higher version still, and the second pass skips it.
  */
 async function* scanExisting(kv: Kv<Uint8Array>): AsyncGenerator<Entry<Uint8Array>> {
   let newest = ZERO_VERSION;

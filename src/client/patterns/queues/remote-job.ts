@@ -14,6 +14,10 @@ import {
 } from './job-claim.js';
 import { jobKeyToText, parseCustomId, type QueueKeys } from './job-record.js';
 
+/**
+ * A job's state after an attempt: it has succeeded (`done`), waits for a retry (`delayed`), or has
+ * run out of attempts and become a *dead letter* under a separate key (`dead`).
+ */
 type FinalState = 'done' | 'delayed' | 'dead';
 
 /** The options of a remote worker. They mean the same as those of `queue.work`. */
@@ -42,6 +46,7 @@ export function formatReceipt(receipt: JobReceipt): string {
 
 /** Returns undefined if the text is not a receipt. */
 export function parseReceipt(text: string): JobReceipt | undefined {
+  // The key, the claim's id, and four numbers. Up to 15 digits are always a safe integer.
   if (!/^[\w-]+\.[\w-]+(?:\.\d{1,15}){4}$/.test(text)) return undefined;
   const [key = '', claimId = '', ...numbers] = text.split('.');
   const [attempt = 0, leaseMs = 0, retries = 0, backoffMs = 0] = numbers.map(Number);
@@ -56,10 +61,12 @@ export function parseReceipt(text: string): JobReceipt | undefined {
 
 /**
  * The job that a receipt refers to. Each method returns the job's new state. If the receipt's claim
- * no longer holds the job, the method changes nothing and returns undefined.
+ * no longer holds the job, for example because another worker has claimed it since, the method
+ * changes nothing and returns undefined.
  */
 export class RemoteJob<T> {
   readonly #claim: JobClaim<T>;
+  /** The job's key as text. It ends with the job's id, if the job was added with one. */
   readonly #name: string;
 
   constructor(
@@ -77,7 +84,8 @@ export class RemoteJob<T> {
   /** Completes the job or, given an `error`, fails the attempt. */
   async finish(error?: string): Promise<FinalState | undefined> {
     const { attempt, leaseMs, retries, backoffMs } = this.receipt;
-    // Deleting a job without an id, or requeuing a job, changes one key and needs no transaction.
+    // Deleting a job without an id, or requeuing a job that has retries left, changes one key and
+    // needs no transaction.
     if (error === undefined && !parseCustomId(this.#name))
       return (await this.#claim.delete()) ? 'done' : undefined;
     if (error !== undefined && attempt <= retries) {
@@ -115,6 +123,7 @@ export class RemoteJob<T> {
       tx.in(this.keys.dead).put(key, this.#claim.toDeadLetter(job, error));
       return 'dead';
     }
+    // Free the job's id, at once or after `keepIdMs`. `ids` maps each id in use to its job's key.
     const id = parseCustomId(this.#name);
     if (!id || (await ids.get(id)) !== this.#name) return 'done';
     if (job.keepIdMs === undefined) ids.delete(id);

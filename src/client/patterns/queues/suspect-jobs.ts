@@ -14,7 +14,7 @@ import type { JobValue } from './job-cache.js';
 const BLOCK_OWN_WORKER_MS = 60_000;
 const BLOCK_OTHER_WORKERS_MS = 5_000;
 
-/** Maps each running suspect to its owner, the `SuspectJobs` of the worker that runs it. */
+/** Maps the attempt at each running suspect to its owner: the `SuspectJobs` of its worker. */
 type RunningSuspects = Map<{ readonly startedAtMs: number }, object>;
 
 /** For each connection, the suspects that are running in any of its workers. */
@@ -29,14 +29,15 @@ const getRunningSuspects = perConnection((): RunningSuspects => new Map());
  */
 export class SuspectJobs<T> {
   /**
-   * The keys of the waiting suspects, oldest first. They are not claimed, so any worker may run
-   * them.
+   * The keys of the suspects that this worker has *deferred* until they may start, oldest first.
+   * The map is indexed by key text. They are not claimed, so any worker may run them.
    */
   readonly #deferred = new Map<string, Uint8Array>();
   readonly #running: RunningSuspects;
 
   constructor(
     private readonly keys: QueueKeys<T>,
+    /** Hands this worker its jobs, and must be told what becomes of each. */
     private readonly selector: JobSelector<T>,
   ) {
     this.#running = getRunningSuspects(keys.connection);
@@ -74,11 +75,13 @@ export class SuspectJobs<T> {
     const [name, key] = this.#deferred.entries().next().value as [string, Uint8Array];
     const found = await jobs.getEntry(key, { signal });
     this.#deferred.delete(name);
+    // `waiting` means that the job is due, and nobody holds a lease on it.
     if (found && stateOf(found.value, connection.stamp().wallMs) === 'waiting') return found;
     this.selector.onJobEnded(name);
     return undefined;
   }
 
+  /** Call this only for the attempt at a suspect. */
   onAttemptStarted(attempt: JobAttempt<T>): void {
     this.#running.set(attempt, this);
   }

@@ -6,6 +6,7 @@ import { type Connection, perConnection } from '../../connection/connection.js';
 const SCAN_WINDOW = { calls: 32, bytes: Infinity };
 /** Timers do not notice a jump of the wall clock, so the scheduler reads that clock this often. */
 const CLOCK_CHECK_MS = 100;
+const NO_DEADLINE = Infinity;
 
 interface Alarm {
   readonly atWallMs: number;
@@ -29,10 +30,10 @@ class WorkerScheduler {
    */
   async runScan(scan: () => Promise<void>, signal: AbortSignal): Promise<void> {
     const { connection } = this;
-    const permit = new Permit(connection.nowMs(), Infinity);
+    const permit = new Permit(connection.nowMs(), NO_DEADLINE);
     this.#scans.enter(permit, permit.arrivedMs);
     try {
-      if (permit.state === 'waiting') await connection.waitForPermit(permit, Infinity, signal);
+      if (permit.state === 'waiting') await connection.waitForPermit(permit, NO_DEADLINE, signal);
       if (!signal.aborted) await scan();
     } finally {
       this.#scans.leave(permit, connection.nowMs());

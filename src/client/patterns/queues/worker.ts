@@ -1,8 +1,9 @@
 // Implements `queue.work`. A worker runs two loops. The main loop (`#startNextJob`) selects jobs
 // and starts an attempt at each. The other loop watches the queue, and wakes the main loop.
 //
-// A *suspect* is a job whose lease expired, so it may have crashed its previous worker. Suspects
-// run one at a time.
+// An attempt first *claims* its job with a compare-and-set, which gives the worker a lease on it. A
+// *suspect* is a job whose lease expired, so it may have crashed its previous worker. Suspects run
+// one at a time, and the others are *deferred* meanwhile.
 
 import { KvError } from '../../../core/errors.js';
 import { callGuarded } from '../../api/callback-errors.js';
@@ -48,14 +49,18 @@ const WORK_OPTIONS = listOptions<WorkOptions>()([
 /** How often a worker checks whether a deferred suspect may start. The check sends no request. */
 const SUSPECT_CHECK_MS = 100;
 /**
- * A worker counts as fast if its handlers together finish a job at least this often. Fast workers
- * claim ranges of jobs from a backlog.
+ * A worker counts as fast if its handlers together finish a job at least this often. `JobSelector`
+ * uses a cheaper strategy for a fast worker that has a backlog.
  */
 const FAST_JOB_INTERVAL_MS = 8;
+const MAX_CONCURRENCY = 1_000;
 const MAX_JOB_TIMEOUT_MS = 86_400_000;
 /** How long a loop or an attempt pauses after an error. */
 const ERROR_PAUSE_MS = 1_000;
-/** How long `stop` waits for the jobs of unfinished handlers to be requeued. */
+/**
+ * How long `stop` waits for the jobs of unfinished handlers to be requeued. Those jobs are delayed
+ * by the same time, so that they become due only when `stop` has returned.
+ */
 const REQUEUE_WAIT_MS = 500;
 
 /**
@@ -83,6 +88,7 @@ function createDefaultOnError<T>(keys: QueueKeys<T>): NonNullable<WorkOptions['o
       const subject = 'A Quorate queue worker is continuing after an error';
       return warnOfError(keys.connection, subject, error);
     }
+    // A job's time limit and a lost lease abort the signal with TIMED_OUT.
     const isShutdown = (job.signal.reason as KvError | undefined)?.code !== 'TIMED_OUT';
     if (!(isShutdown && isResponseToAbort(error, job.signal))) warnOfFailedJob(keys, job, error);
   };
@@ -121,7 +127,7 @@ class Worker<T> implements QueueWorker {
     checkFunction('onError', onError);
     const { signal } = this.#stopping;
     this.#handler = handler;
-    this.#concurrency = checkInteger('concurrency', options.concurrency ?? 1, 1, 1_000);
+    this.#concurrency = checkInteger('concurrency', options.concurrency ?? 1, 1, MAX_CONCURRENCY);
     this.#context = {
       ...keys,
       retries: checkInteger(
@@ -146,7 +152,8 @@ class Worker<T> implements QueueWorker {
         timeoutMs === undefined
           ? undefined
           : checkInteger('timeoutMs', timeoutMs, 1, MAX_JOB_TIMEOUT_MS),
-      report: (error, job) => callGuarded(keys.connection, () => onError(error, job), 'An onError'),
+      report: (error, job) =>
+        callGuarded(keys.connection, () => onError(error, job), /* label */ 'An onError'),
       stopping: signal,
       aborting: this.#aborting.signal,
     };
@@ -199,7 +206,8 @@ class Worker<T> implements QueueWorker {
   /** Runs one iteration of the main loop: starts the next job, or sleeps until there may be one. */
   async #startNextJob(signal: AbortSignal): Promise<void> {
     this.#wasNotified = false;
-    // The next job can be claimed while the result of the previous one is still being stored.
+    // The next job can be claimed while the result of the previous one is still being stored. So
+    // each unit of concurrency allows two attempts: one in its handler, and one storing its result.
     const hasCapacity =
       this.#handling.size < this.#concurrency && this.#runningCount < 2 * this.#concurrency;
     if (!hasCapacity) return this.#sleep();
@@ -214,6 +222,7 @@ class Worker<T> implements QueueWorker {
     const { key, value, version } = next;
     if (value instanceof UnreadableJob) {
       const moving = moveUnreadableJob(this.#context, { key, value, version });
+      // The move resolves with the error that tells the application about the invalid value.
       return this.#context.report(
         await moving.finally(() => this.#selector.onJobEnded(jobKeyToText(key))),
       );

@@ -21,7 +21,10 @@ export class Backlog {
    * Batches whose items are not in `#items` yet. Indexing is deferred until another call needs it.
    */
   readonly #unindexed = new Set<BackloggedBatch>();
-  /** The items that have not started, by key hash and in call order. */
+  /**
+   * The items that have not started, by key hash and in call order. A hash collision only starts an
+   * item early, which is harmless.
+   */
   readonly #items = new Map<
     number,
     { readonly batch: BackloggedBatch; readonly index: number }[]

@@ -38,7 +38,10 @@ export interface OrderedWrite extends Waiter {
   orderEntry: CallListEntry | undefined;
   /** Whether the write seems unable to reach enough replicas. */
   readonly isWaitingForReplicas: boolean;
-  /** Whether `version` is final. Until then, a node may reject it, and the write gets a new one. */
+  /**
+   * Whether `version` is final. Until then, a node may reject it as too far ahead of its clock, and
+   * the write then gets a new version.
+   */
   readonly hasFinalStamp: boolean;
   /** Sends a write that had to wait. */
   resume(): void;
@@ -97,7 +100,7 @@ export class KeyOrder {
    */
   follow(key: Uint8Array, keyHash: number, follower: WriteFollower): CallListEntry | undefined {
     if (this.isEmpty) return undefined;
-    return this.#findList(key, keyHash)?.append(undefined, follower);
+    return this.#findList(key, keyHash)?.append(/* write */ undefined, follower);
   }
 
   /** Returns the key's list, if any. A write in `#soleWrites` is first moved to a new list. */
@@ -169,7 +172,8 @@ export class CallListEntry {
    * undefined if a brand-new version will do.
    *
    * Suppose that put A is rejected while a later put B of the same key is in flight or stored. With
-   * a brand-new version, A would win over B. So A gets a version just below that of B.
+   * a brand-new version, A would win over B. So A gets a version just below that of B: lower by
+   * their distance in the list, which keeps several rejected writes in call order.
    */
   stampBeforeLaterWrites(): Version | undefined {
     for (
@@ -192,10 +196,13 @@ class CallList implements Chained<CallList> {
   /** The highest-version successful write among those already removed from the front. */
   #newest: CompletedWrite | undefined = undefined;
   #inFlightCount = 0;
+  /** The write that was sent last. All writes in flight are of its kind. */
   #lastStarted: OrderedWrite | undefined = undefined;
-  /** The writes that may not be sent yet. Undefined if there are none. */
+  /**
+   * The writes that may not be sent yet. Skipped `linear` writes stay here until the write that was
+   * sent in their place has ended. Undefined if there are none.
+   */
   #waiting: WaitQueue<CallListEntry> | undefined = undefined;
-  /** True while `#startWaiting` runs, to keep it from being reentered. */
   /** True while `#startWaiting` runs, to keep it from being reentered. */
   #isStarting = false;
 
@@ -221,7 +228,7 @@ class CallList implements Chained<CallList> {
 
   /** Returns true if the write may be sent now. */
   addWrite(write: OrderedWrite): boolean {
-    const entry = this.append(write, undefined);
+    const entry = this.append(write, /* follower */ undefined);
     write.orderEntry = entry;
     if (this.#waiting === undefined && this.#mayStart(write)) {
       this.#recordStart(entry);
@@ -267,8 +274,9 @@ class CallList implements Chained<CallList> {
 
   /**
    * Notifies the follower at `entry` early if all unfinished writes before it are waiting for
-   * unreachable replicas, or if `force` is set. A get at ONE or a zone-local level calls this, and
-   * sets `force` just before its deadline.
+   * unreachable replicas, or if `force` is set. A get at ONE or a zone-local level calls this,
+   * because it needs fewer replicas and should not fail with those writes. It sets `force` just
+   * before its deadline.
    */
   skipWritesWaitingForReplicas(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;
@@ -307,9 +315,7 @@ class CallList implements Chained<CallList> {
     this.#lastStarted = entry.write;
   }
 
-  /**
-   * After a write has ended, completes the writes that it superseded, and sends the next writes.
-   */
+  /** Completes the writes that were skipped in favor of `ended`, and sends the next writes. */
   #startWaiting(waiting: WaitQueue<CallListEntry>, ended: CallListEntry, nowMs: number): void {
     this.#isStarting = true;
     if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
@@ -372,6 +378,7 @@ function completeSkippedWrites(
     );
 }
 
+/** Returns the newer of `newest` and the entry's write, which counts only if it took effect. */
 function pickNewer(
   newest: CompletedWrite | undefined,
   { write, written }: CallListEntry,

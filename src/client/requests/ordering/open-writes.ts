@@ -61,7 +61,7 @@ export class OpenWrites {
   /**
    * Returns the time from the key's oldest open write to the given write, by their versions. The
    * result is sent with the request, and tells the node how far back it must remember this
-   * connection's requests.
+   * connection's requests. No request is retried after `MAX_RETRY_AGE_MS`, so that is the maximum.
    */
   openMs({ keyHash, version: { wallMs } }: KeyWrite): number {
     let openMs = 0;

@@ -10,10 +10,15 @@ import type { CallOptions } from '../../../io/messages/link.js';
 import { RECENT_WRITE_SLOTS } from '../../connection/tuning.js';
 import type { CompletedWrite } from './key-order.js';
 
-/**
- * The numbers in one slot, by offset: the key hash (0), whether a majority has the write (1), and
- * the version's `wallMs`, `logical`, `writerHi` and `writerLo` (2 to 5).
- */
+// Each slot of `RecentWrites` is a run of numbers, at these offsets.
+const KEY_HASH = 0;
+/** 1 if a majority of the replicas has the write, and otherwise 0. */
+const IS_ON_MAJORITY = 1;
+// The four parts of the write's version.
+const WALL_MS = 2;
+const LOGICAL = 3;
+const WRITER_HI = 4;
+const WRITER_LO = 5;
 const SLOT_SIZE = 6;
 
 /**
@@ -31,14 +36,15 @@ export class RecentWrites {
     const slots = this.#slots;
     const offset = slotOffsetOf(keyHash);
     // Keep a newer version of the same key. Comparing wall times first avoids an allocation.
-    const mayBeOlder = slots[offset] === keyHash && (slots[offset + 2] as number) >= version.wallMs;
+    const mayBeOlder =
+      slots[offset + KEY_HASH] === keyHash && (slots[offset + WALL_MS] as number) >= version.wallMs;
     if (mayBeOlder && compareVersions(this.#versionAt(offset), version) > 0) return;
-    slots[offset] = keyHash;
-    slots[offset + 1] = requiresMajority(level) ? 1 : 0;
-    slots[offset + 2] = version.wallMs;
-    slots[offset + 3] = version.logical;
-    slots[offset + 4] = version.writerHi;
-    slots[offset + 5] = version.writerLo;
+    slots[offset + KEY_HASH] = keyHash;
+    slots[offset + IS_ON_MAJORITY] = requiresMajority(level) ? 1 : 0;
+    slots[offset + WALL_MS] = version.wallMs;
+    slots[offset + LOGICAL] = version.logical;
+    slots[offset + WRITER_HI] = version.writerHi;
+    slots[offset + WRITER_LO] = version.writerLo;
   }
 
   /** Returns the version of the key's last write if a read at `level` could miss it. */
@@ -48,8 +54,8 @@ export class RecentWrites {
     clock: { wallMs(): number },
   ): Version | undefined {
     const offset = slotOffsetOf(keyHash);
-    if (this.#slots[offset] !== keyHash) return undefined;
-    if (this.#slots[offset + 1] === 1 && requiresMajority(level)) return undefined;
+    if (this.#slots[offset + KEY_HASH] !== keyHash) return undefined;
+    if (this.#slots[offset + IS_ON_MAJORITY] === 1 && requiresMajority(level)) return undefined;
     const version = this.#versionAt(offset);
     // Ignore an old write. It may be a delete whose tombstone has been garbage collected, and every
     // response would then seem to miss it.
@@ -58,7 +64,7 @@ export class RecentWrites {
 
   forget(keyHash: number): void {
     const offset = slotOffsetOf(keyHash);
-    if (this.#slots[offset] === keyHash) this.#slots.fill(0, offset, offset + SLOT_SIZE);
+    if (this.#slots[offset + KEY_HASH] === keyHash) this.#slots.fill(0, offset, offset + SLOT_SIZE);
   }
 
   clear(): void {
@@ -68,15 +74,17 @@ export class RecentWrites {
   #versionAt(offset: number): Version {
     const slots = this.#slots;
     return {
-      wallMs: slots[offset + 2] as number,
-      logical: (slots[offset + 3] as number) | 0,
-      writerHi: slots[offset + 4] as number,
-      writerLo: slots[offset + 5] as number,
+      wallMs: slots[offset + WALL_MS] as number,
+      // `| 0` turns the array's float back into a small integer, as in all other versions.
+      logical: (slots[offset + LOGICAL] as number) | 0,
+      writerHi: slots[offset + WRITER_HI] as number,
+      writerLo: slots[offset + WRITER_LO] as number,
     };
   }
 }
 
 function slotOffsetOf(keyHash: number): number {
+  // The number of slots is a power of two, so the mask takes the hash modulo that number.
   return (keyHash & (RECENT_WRITE_SLOTS - 1)) * SLOT_SIZE;
 }
 
@@ -85,8 +93,12 @@ function slotOffsetOf(keyHash: number): number {
  * response. This is valid because the write took effect while the read was in flight, so the read
  * could have found it.
  *
- * Returns undefined if the read must be repeated instead: it needs a receipt, the write is on fewer
- * replicas than the read's level promises, a newer write hides it, or it is about to expire.
+ * Returns undefined if the read must be repeated instead, for one of these reasons:
+ *
+ * - The read needs a receipt (a report of which replicas responded).
+ * - A newer write has shadowed the write.
+ * - The write is on fewer replicas than the read's level promises.
+ * - The value is about to expire.
  */
 export function recordFromOwnWrite(
   { write, written }: CompletedWrite,

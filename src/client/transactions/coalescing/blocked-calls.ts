@@ -1,5 +1,6 @@
-// Finds the queued calls that must wait for a transaction's callback to return. The key queues use
-// this to let other calls pass a slow callback, and to detect deadlocks.
+// A connection's transactions and `atomic` calls wait in one queue per key (key-queues.ts). This
+// file finds the queued calls that must wait for a transaction's callback to return. The queues use
+// it to let other calls pass a slow callback, and to detect deadlocks.
 
 import type { QueuedCall } from './call-group.js';
 
@@ -9,6 +10,7 @@ import type { QueuedCall } from './call-group.js';
  */
 export class BlockedCalls {
   readonly calls: Set<QueuedCall>;
+  // The keys that any call in the set uses, and those that it writes.
   readonly #usedNames = new Set<string>();
   readonly #writtenNames = new Set<string>();
 
@@ -45,11 +47,13 @@ export class BlockedCalls {
  */
 export function isDeadlocked(call: QueuedCall, listCalls: () => QueuedCall[]): boolean {
   const blockers = new Set(listOuterCalls(call));
+  // Repeat until a pass finds no new blocker.
   for (let checkedCount = 0; checkedCount < blockers.size;) {
     checkedCount = blockers.size;
     const { calls } = new BlockedCalls(blockers, listCalls());
     if (calls.has(call)) return true;
-    // A blocked call may block the callback that made it, so repeat with those transactions too.
+    // A blocked call may itself have been made by a callback, which is then blocked too. So the
+    // transactions of those callbacks become blockers for the next pass.
     for (const outer of [...calls].flatMap(listOuterCalls)) blockers.add(outer);
   }
   return false;

@@ -5,6 +5,9 @@
 //   ends it, so a call that one group leaves unfinished is retried by the next group.
 // - A `CallGroup` is one attempt to execute adjacent calls together.
 // - A `GroupStrategy` has the rules for one kind of call, such as transactions.
+//
+// A group of transactions also needs a permit from the *commit window*, which limits the commits
+// that the connection has in flight.
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../../core/errors.js';
@@ -39,7 +42,7 @@ export function rejectIfCommitsFull(
   expectedCount = 0,
 ): Promise<never> | undefined {
   if (!getRequestState(connection).commits.rejects(timeoutMs, expectedCount)) return undefined;
-  return rejectAfterTurn(connection, createRejection([], 0));
+  return rejectAfterTurn(connection, createRejection(/* keyNames */ [], /* waitedMs */ 0));
 }
 
 /**
@@ -118,6 +121,7 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly #cancelTimer: CancelTimer;
 
   constructor(
+    /** The call's deadline, signal, options and count of conflicts. */
     readonly retry: RetryContext,
     readonly queueNames: readonly string[],
     readonly strategy: GroupStrategy<T, R>,
@@ -156,12 +160,12 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
 
   /** Resolves the caller's promise, and removes the call from its queues. */
   done(result: R): void {
-    if (this.#end()) this.result.onSuccess(0, result);
+    if (this.#end()) this.result.onSuccess(/* index */ 0, result);
   }
 
   /** Rejects the caller's promise, and removes the call from its queues. */
   fail(error: unknown): void {
-    if (this.#end()) this.result.onFailure(0, error as KvError, /* isAsync */ true);
+    if (this.#end()) this.result.onFailure(/* index */ 0, error as KvError, /* isAsync */ true);
   }
 
   formatKeys(): string {
@@ -171,15 +175,18 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
     const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
+    // A call that is in a group has passed its key queues, so the commit window has rejected it.
     this.fail(createRejection(this.group ? [] : this.queueNames, waitedMs));
   }
 
   /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
   stopWaiting(): void {
     const { write, group, retry } = this;
-    // The error reveals the write's request id, so the caller may query the outcome later. The id
-    // contains the write's version, so retries must keep that version. A key remembers only the
-    // last serial request of each writer id, so later requests must use a new writer id.
+    // The error gives the caller the write's request id, with which it may query the outcome later.
+    // Two things keep that query working:
+    // - The id contains the write's version, so the version is *pinned*: retries must keep it.
+    // - A key remembers only the last serial request of each writer id, so the connection switches
+    //   to a new writer id.
     if (write !== undefined && !write.isVersionPinned) {
       write.isVersionPinned = true;
       retry.connection.changeWriter();
@@ -218,6 +225,7 @@ export class CallGroup<T = unknown, R = unknown> {
   #writtenAtMs = 0;
   /** The group's permit from the commit window. Only commits need one. */
   #permit: Permit | undefined;
+  /** Set by `#stop`. The error of the canceled request is then not passed to the calls. */
   #isStopped = false;
 
   constructor(calls: readonly QueuedCall<T, R>[]) {
@@ -307,13 +315,16 @@ export class CallGroup<T = unknown, R = unknown> {
   #waitForEarlierWrites(): Promise<void> | undefined {
     const { connection, plan } = this.retry;
     const { order, backlog } = getRequestState(connection);
+    // `order` has the unfinished writes, and `backlog` the batch items that have not started.
+    // `isIndependent` means that calls come from separate callers, and so need no order.
     if (plan.isIndependent || (order.isEmpty && backlog.isEmpty)) return undefined;
-    const allWritesEnded = new AbortController();
     // Aborting `allWritesEnded` cuts the pause below short.
+    const allWritesEnded = new AbortController();
     let blockedKeyCount = 0;
     const follower = {
       onWritesEnded: () => {
         blockedKeyCount--;
+        // The reason is unused. Passing one saves creating an AbortError.
         if (blockedKeyCount === 0) allWritesEnded.abort(blockedKeyCount);
       },
     };
@@ -392,13 +403,14 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Sends one write that contains the changes of `writers`, and returns its result.
+   * Sends one write that contains the changes of `writers`, and returns its result. `latestWallMs`
+   * is for a write that relies on a read which is valid only until that time.
    *
    * Returns undefined, having written nothing, in two cases. The strategy should then leave the
    * calls unfinished, so that they are retried.
    *
    * - One of the writers has timed out or been canceled, so its change must not be written.
-   * - The write must have a timestamp of at most `latestWallMs`, and failed after that time.
+   * - The write has failed without effect, and `latestWallMs` has passed.
    */
   async writeUnlessAbandoned<A>(
     writers: readonly QueuedCall<T, R>[],
@@ -458,13 +470,14 @@ export class CallGroup<T = unknown, R = unknown> {
   #handleFailure(error: unknown): void {
     const affected = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;
-    // The callers may query an unknown outcome. A key remembers only the last serial request of
-    // each writer id, so later requests must use a new writer id.
+    // `outcome` is 'none' if the request had no effect, and 'unknown' if it may have had one. The
+    // callers may query an unknown outcome, which needs a new writer id as in `stopWaiting`.
     if (outcome === 'unknown') {
       this.retry.connection.changeWriter();
     } else if (affected[0]?.write?.isVersionPinned === true) {
-      // One caller has stopped waiting, and may have queried the write's outcome. A query makes a
-      // pending write fail, which is no fault of the other calls. Leave them queued for a retry.
+      // The version is pinned, so one caller has stopped waiting, and may have queried the write's
+      // outcome. A query makes a pending write fail, which is no fault of the other calls. Leave
+      // them queued for a retry.
       return;
     }
     // A single call may have caused this error, for example with a key that it may not write. Retry

@@ -92,8 +92,9 @@ export class Draft<T extends QueuedUpdate> {
   }
 
   /**
-   * Applies `calls` in order to `readValues`. Stops when the time slice ends, or at a call
-   * that does not fit, for example because the new values would exceed `maxBytes`.
+   * Applies `calls` in order to `readValues`. Stops when the time slice ends, or at a call that
+   * does not fit, for example because the new values would exceed `maxBytes`. The remaining calls
+   * stay queued for the next draft.
    */
   constructor(
     connection: Connection,
@@ -101,8 +102,8 @@ export class Draft<T extends QueuedUpdate> {
     private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
-    // After a conflict, `maxCallbackMs` is finite. A short attempt leaves other clients less time
-    // to change the keys again.
+    // `maxCallbackMs` is a second limit on the callbacks' time, which is infinite until a write has
+    // lost a conflict. A short attempt leaves other clients less time to change the keys again.
     const untilMs = Math.min(
       sliceEndMs.get(connection) ?? Infinity,
       connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
@@ -111,7 +112,7 @@ export class Draft<T extends QueuedUpdate> {
       if (call.hasEnded) continue;
       if (!this.#tryApply(call, maxBytes)) break;
       // While nothing has changed, a call's result depends only on the read, so it is final.
-      if (this.writers.length === 0) this.completeCalls(undefined);
+      if (this.writers.length === 0) this.completeCalls(/* version */ undefined);
       else for (const name of call.task.names) this.namesToCheck.add(name);
       if (connection.nowMs() > untilMs) break;
     }
@@ -135,8 +136,10 @@ export class Draft<T extends QueuedUpdate> {
       return write === undefined ? this.readValues.get(name) : asPut(write);
     });
     let writes: readonly (ItemWrite | undefined)[];
+    // Forget the result of an earlier draft, which was not stored.
     task.resultIfApplied = undefined;
     try {
+      // `scope` restores the caller's async context.
       writes = scope.runInAsyncScope(() => task.change(values));
     } catch (error) {
       this.#completions.push(() => call.fail(error));
@@ -191,6 +194,7 @@ export class Draft<T extends QueuedUpdate> {
    */
   #reportedVersion(name: string, draftWrite: DraftWrite, storedVersion: Version): Version {
     if (draftWrite === this.#latestWrites.get(name)) return storedVersion;
+    // One step down for each later writer, so that the reported versions are in call order.
     return versionBelow(storedVersion, this.writers.length - 1 - draftWrite.writerIndex);
   }
 

@@ -40,10 +40,13 @@ export function enqueue<T, R>(
   if (retry.mustStop()) return Promise.reject(retry.buildError());
   const queues = getKeyQueues(connection);
   const { timeoutMs } = retry.plan;
+  // Under overload, reject the call now: if too many commits are waiting, or one of its queues is
+  // full.
   const rejection = strategy.isCommit ? rejectIfCommitsFull(connection, timeoutMs) : undefined;
   if (rejection !== undefined) return rejection;
   const fullName = names.find((name) => queues.rejects(name, timeoutMs));
-  if (fullName !== undefined) return rejectAfterTurn(connection, createRejection([fullName], 0));
+  if (fullName !== undefined)
+    return rejectAfterTurn(connection, createRejection([fullName], /* waitedMs */ 0));
   return queues.add(retry, [...new Set(names)], strategy, task);
 }
 
@@ -92,7 +95,9 @@ class KeyQueues {
   readonly #queues = new Map<string, Queue>();
   /** Queues whose first call may now be ready to run. */
   readonly #queuesToCheck = new Set<Queue>();
+  /** Numbers the calls in arrival order. */
   #callCount = 0;
+  /** The transactions whose slow callbacks are still running. See {@link suspend}. */
   readonly #suspended = new Set<QueuedCall>();
   /** Caches the suspended calls and the calls that wait for them. Undefined if it is outdated. */
   #blocked: BlockedCalls | undefined;
@@ -105,6 +110,7 @@ class KeyQueues {
     return (this.#queues.get(name)?.size ?? 0) > 0;
   }
 
+  /** Whether the queue is too overloaded to accept a call with this timeout. */
   rejects(name: string, timeoutMs: number): boolean {
     return this.#queues.get(name)?.rejects(timeoutMs) === true;
   }
@@ -121,7 +127,8 @@ class KeyQueues {
     );
     const call: QueuedCall<T, R> = new QueuedCall(retry, names, strategy, task, () => {
       // This runs when the call ends. A queue detects overload by comparing the calls that arrive
-      // with those that are served, meaning that they ran and ended before their deadline.
+      // with those that are served. A call was served if it had started (it is in a group, or is or
+      // was suspended) and has ended before its deadline.
       const wasServed =
         (call.group !== undefined || call.suspension !== 'none') && retry.remainingMs > 0;
       if (this.#blocked?.calls.has(call as QueuedCall)) this.#invalidateBlocked();
@@ -156,6 +163,7 @@ class KeyQueues {
     if (!call.hasEnded && call.retry.mustStop()) call.stopWaiting();
   }
 
+  /** Discards `#blocked`, and rechecks the queues of its calls, which may now be able to run. */
   #invalidateBlocked(): void {
     for (const queue of this.#queuesOf(this.#blocked?.calls ?? [])) this.#scheduleCheck(queue);
     this.#blocked = undefined;
@@ -280,6 +288,7 @@ function createCallJoinPredicate(first: QueuedCall): (next: QueuedCall) => boole
  */
 class Cursor {
   call: QueuedCall | undefined;
+  /** The calls after `call`. */
   readonly #rest: Iterator<QueuedCall, undefined>;
 
   constructor(

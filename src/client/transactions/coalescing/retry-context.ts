@@ -40,10 +40,13 @@ export class RetryContext {
   constructor(
     readonly connection: Connection,
     readonly plan: RequestPlan,
-    /** When the call started, in cluster time. In a conflict, the older transaction wins. */
+    /** When the call started, by the cluster's clock. In a conflict, the older transaction wins. */
     readonly startedWallMs = Math.floor(connection.wallMs()),
     readonly deadlineMs = connection.nowMs() + plan.timeoutMs,
-    /** Replaces the plan's signal. A group of calls uses this to cancel its shared requests. */
+    /**
+     * Replaces the plan's signal. Calls that are coalesced into a group share one context, and use
+     * this to cancel their shared requests.
+     */
     private readonly cancellation?: LazyAbort,
   ) {}
 
@@ -56,8 +59,9 @@ export class RetryContext {
   }
 
   /**
-   * Returns the options for the next request, with the remaining time as its timeout. Throws if the
-   * call has timed out or been canceled, or the connection is closed.
+   * Returns the options for the next request, with the remaining time as its timeout.
+   * `callTimeoutMs` keeps the timeout of the whole call. Throws if the call has timed out or been
+   * canceled, or the connection is closed.
    */
   nextPlan(): RequestPlan {
     const { plan, signal } = this;
@@ -69,8 +73,8 @@ export class RetryContext {
     // A running call may continue while the connection is closing, but not once it is closed.
     this.connection.checkOpen(/* isStep */ true);
     if (this.mustStop()) throw this.buildError();
-    // Rounding errors can make the remaining time exceed the call's timeout, which may already be
-    // the highest valid value.
+    // The result must be a valid timeout, so it is at least 1 ms. It is also capped at the call's
+    // timeout, which may be the highest valid value, and which rounding errors could exceed.
     return Math.min(Math.max(this.remainingMs, 1), this.plan.timeoutMs);
   }
 
@@ -114,7 +118,8 @@ export class RetryContext {
 }
 
 /**
- * Runs `work` as one LINEARIZABLE call with a single deadline. `close` waits for it to finish.
+ * Runs `work` as one LINEARIZABLE call with a single deadline. Rejects with OVERLOADED instead if
+ * the connection has too many commits waiting. Closing the connection waits for `work` to finish.
  */
 export async function runLinearizable<V, T>(
   view: View<V>,
@@ -124,6 +129,7 @@ export async function runLinearizable<V, T>(
   const { connection, profile } = view;
   const { timeoutMs, signal } = options;
   const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
+  // `isStep` is set if this call is part of an earlier call, which may finish during a close.
   connection.checkOpen(plan.isStep);
   return (
     rejectIfFull(connection, 'commit', plan) ??

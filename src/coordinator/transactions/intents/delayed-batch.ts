@@ -9,6 +9,7 @@ import { InFlightRequest } from '../../in-flight.js';
  * node waits for it.
  */
 export class DelayedBatch extends InFlightRequest {
+  /** The batch adds nothing to the coordinator's count of bytes in flight. */
   readonly bytes = 0;
   deadlineMs = 0;
   readonly #tasks: (() => void)[] = [];
@@ -33,6 +34,7 @@ export class DelayedBatch extends InFlightRequest {
     this.context.inFlight.remove(this);
   }
 
+  /** Canceling only cuts the delay short. The tasks still run. */
   cancel(): void {
     this.expire();
   }

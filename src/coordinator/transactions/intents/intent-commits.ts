@@ -46,6 +46,9 @@ import { DelayedBatch } from './delayed-batch.js';
 import { asKvError, type MultiStepRequest } from '../multi-step-request.js';
 import { WriterIds } from '../writer-ids.js';
 
+const CLEANUP_TIMEOUT_MS = 2 * LONG_SILENCE_MS;
+
+/** A decision to commit. */
 type Applied = Extract<Decision, { kind: 'applied' }>;
 
 interface IntentAttempt extends Attempt {
@@ -74,6 +77,9 @@ type IntentResult =
  *
  * A Paxos round has two phases, prepare and accept. A round that is given a `firstBallot` tries
  * that ballot without a prepare, which saves a round trip. Each such use says why it is safe.
+ *
+ * `request.outcome` is what an error would tell the client: 'none' while the request has certainly
+ * had no effect, and 'unknown' once it may have.
  */
 export class IntentCommits {
   /** Batches the deletions of step 4. */
@@ -189,7 +195,8 @@ export class IntentCommits {
       isRead(item) ? withoutIntent(item.key, intentRecords[index] as Uint8Array) : undefined,
     );
     const hasResolvedEarly = await earlyResolution;
-    // Step 3 may skip the prepare with one ballot only. A failed early start has used that ballot.
+    // Step 3 may skip the prepare only with the commit version as its ballot. A failed early start
+    // has already used that ballot.
     const maySkipPrepare = earlyResolution === undefined;
     const response = hasResolvedEarly
       ? this.#complete(key, decision as Applied)
@@ -199,7 +206,7 @@ export class IntentCommits {
 
   /**
    * Starts step 3 while step 2 still lacks one accept. A replica then stores the values only if it
-   * has accepted the decision, which makes the decision final (core/paxos/accept-guard.ts). This
+   * has accepted the decision, which supplies the missing accept (core/paxos/accept-guard.ts). This
    * works only if all keys have the same replicas as the decision. If they do not, returns
    * undefined. Otherwise resolves to whether all keys have their values.
    */
@@ -242,6 +249,7 @@ export class IntentCommits {
     const { request, items, decisionKey: key, earlierHorizon } = attempt;
     invariant(request.outcome === 'none', 'the intents of a proposed commit would be removed');
     const failedCheck = results.find((result) => result.kind === 'check-failed');
+    // In the statistics and in decisions, `lost` means that a check has failed.
     this.counts[failedCheck ? 'lost' : 'aborted']++;
     const itemsWith = (kind: IntentResult['kind']): TransactionItem[] =>
       items.filter((_, index) => results[index]?.kind === kind);
@@ -287,9 +295,9 @@ export class IntentCommits {
 
   /**
    * Carries out a chosen decision, and returns the response for the client. All keys get their
-   * values before the response, because reads below LINEARIZABLE do not look up decisions. A
-   * decision is 'forgotten' if tombstone GC may have dropped it. Passing `intentRecords`, the
-   * records from step 1, lets step 3 skip the prepare.
+   * values before the response, because reads below LINEARIZABLE do not look up decisions. Throws
+   * REFUSED if tombstone GC may have dropped the decision. Passing `intentRecords`, the records
+   * from step 1, lets step 3 skip the prepare.
    */
   async finish(
     key: Uint8Array,
@@ -307,6 +315,8 @@ export class IntentCommits {
   /** Schedules step 4 once all keys have their values, and returns the response for the client. */
   #complete(key: Uint8Array, decision: Applied): NodeResponse {
     const { version } = decision;
+    // Nothing is left to do if the decision is already a tombstone. `asKvError` ignores a failed
+    // request, and rethrows any other error.
     if (!isDeletedCommit(decision))
       this.#deletes.add(() => void this.deleteDecision(key, version).catch(asKvError));
     return buildDecisionResponse(decision);
@@ -345,6 +355,7 @@ export class IntentCommits {
           resolved,
           ballotMustExceed: outcomeVersion,
           firstBallot,
+          // The key's current record, which the skipped prepare would have fetched.
           base: intentRecords?.[index],
           almostChosen,
         };
@@ -394,17 +405,19 @@ export class IntentCommits {
     const horizon = horizonVersion(horizonOf(partitionOf(hashKey(key, this.context.keyGroups))));
     const plausibleMs = Math.max(
       maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
+      // The time in the transaction's id.
       versionOf(record).wallMs,
     );
     return fresh && horizon.wallMs > plausibleMs ? horizon : undefined;
   }
 
   /**
-   * Creates a deadline for work that may outlast the request. If it fails, the replicas clean up.
+   * Creates a deadline for cleanup that may outlast the request. If the cleanup fails, the replicas
+   * later do it themselves.
    */
   #createCleanupScope(): RequestScope {
     return {
-      deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS,
+      deadlineMs: this.context.clock.monotonicMs() + CLEANUP_TIMEOUT_MS,
       traceparent: NO_BYTES,
     };
   }

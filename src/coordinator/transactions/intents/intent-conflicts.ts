@@ -23,16 +23,18 @@ export class IntentConflicts {
   resolved: ResolvedAttempts | undefined;
   /** The intent that this request tries to place, if it is itself part of a transaction. */
   readonly #ownIntent: IntentWaiter['ownIntent'];
+  /** When an intent first blocked the request. */
   #blockedAtMs: number | undefined;
 
+  /** `transaction` is set if the request is itself a step of a transaction. */
   constructor(transaction: StepOptions | undefined) {
     this.resolved = transaction?.resolved;
     this.#ownIntent = transaction?.step.kind === 'place' ? transaction.step.intent : undefined;
   }
 
   /**
-   * Whether the request knows the outcome of any transaction, and so is likely to meet more. Its
-   * backoff is then capped, so that new transactions cannot starve it.
+   * Whether the request knows the outcome of any transaction, and so is likely to meet more. The
+   * caller then caps the request's backoff, so that new transactions cannot starve it.
    */
   get competesWithTransactions(): boolean {
     return this.resolved !== undefined;
@@ -43,8 +45,8 @@ export class IntentConflicts {
    * key, if that intent is recent and its outcome is unknown. The request can then wait for it
    * without sending a prepare, which could preempt the round that is resolving the intent.
    *
-   * An older intent is ignored. It may have been resolved by now, and the record of its
-   * transaction's outcome deleted.
+   * An intent older than `INTENT_WAIT_MS`, which healthy transactions stay well within, is ignored.
+   * It may have been resolved by now, and its transaction's decision deleted.
    */
   findRecentIntent(
     lastChosen: Uint8Array | undefined,
@@ -56,12 +58,13 @@ export class IntentConflicts {
   }
 
   /**
-   * Records that the request is blocked, and decides how it waits. `waiter` determines when the
-   * request may abort the blocking transaction.
+   * Records that the request is blocked, and decides how it waits. From `waiter`, the caller
+   * determines when the request may abort the blocking transaction.
    *
-   * A waiting request normally releases the key's latch, because the blocking transaction may need
-   * the latch. But a stream of transactions could then starve a plain request. A request that
-   * places no intent therefore keeps the latch once it has waited for INTENT_WAIT_MS.
+   * The key's latch lets this node run one round on the key at a time. A waiting request normally
+   * releases it, because the blocking transaction may need it. But a stream of transactions could
+   * then starve a request that is not a transaction. A request that places no intent therefore
+   * keeps the latch once it has waited for `INTENT_WAIT_MS`.
    */
   beginWait(nowMs: number, roundTripMs: number): { waiter: IntentWaiter; keepsLatch: boolean } {
     this.#blockedAtMs ??= nowMs;

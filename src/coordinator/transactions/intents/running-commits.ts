@@ -6,8 +6,8 @@ import { MultiStepRequest } from '../multi-step-request.js';
 
 /**
  * Reports the keys of the transactions that this node is committing. Before a replica cleans up an
- * old transaction, it collects these lists to distinguish a slow transaction from an abandoned one.
- * Keys are reported as hashes, because a collision only delays a cleanup.
+ * old intent or decision, it collects the list of each node, to distinguish a slow transaction from
+ * an abandoned one. Keys are reported as hashes, because a collision only delays a cleanup.
  */
 export class RunningCommits {
   constructor(
@@ -23,8 +23,11 @@ export class RunningCommits {
    */
   listKeyHashes(): number[] {
     return [...this.context.inFlight].flatMap((request) => {
+      // `committing` is set only for a commit that has started, and holds the transaction's items.
       if (!(request instanceof MultiStepRequest) || request.committing === undefined) return [];
       const { operation, committing: items } = request;
+      // A commit request carries the transaction's first key, and has its id as the record's
+      // version.
       const decision = decisionKey(
         operation.key,
         versionOf(operation.record),

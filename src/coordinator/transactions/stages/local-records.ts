@@ -26,11 +26,16 @@ export function readLocalRecords(
   return new Promise((resolve) => new LocalRead(context, local, attempt, resolve).start());
 }
 
-/** Registers the reads as a request in flight, so that they get ticks and a deadline. */
+/**
+ * Registers the reads as a request in flight. The coordinator then calls `onTick` periodically, and
+ * `expire` at the deadline.
+ */
 class LocalRead extends InFlightRequest {
+  /** The reads add nothing to the coordinator's count of bytes in flight. */
   readonly bytes = 0;
   readonly deadlineMs: number;
   readonly #found: LocalRecord[] = [];
+  /** The start of the reads, on a clock that excludes pauses of this process. */
   readonly #startedAtActiveTimeMs: number;
   #pendingReads: number;
 
@@ -64,12 +69,13 @@ class LocalRead extends InFlightRequest {
         traceparent,
         onRead,
       };
-      this.local.peer.read(call, index, 'record');
+      this.local.peer.read(call, /* slot */ index, /* part */ 'record');
     });
   }
 
   override onTick(nowMs: number): void {
     const { local } = this;
+    // The reads are judged by the replica's usual response time for writes.
     if (this.context.hedging.isOverdue(local, local.writes, this.#startedAtActiveTimeMs, nowMs))
       this.expire();
   }

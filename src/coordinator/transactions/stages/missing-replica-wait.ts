@@ -12,7 +12,9 @@ const WARNINGS = {
 };
 
 /**
- * Limits how long the recovery of one stage waits for a missing replica.
+ * Limits how long the recovery of one stage waits for a missing replica. A *recovery* runs Paxos
+ * rounds on the transaction's decision, because the stage's release has not arrived. After a
+ * failure, another recovery starts, and the wait continues across them.
  *
  * Suppose that n1 has the stage, n2 has restarted and lacks it, and n3 is down. n2's disk may have
  * lost its vote, so the transaction may have been acknowledged, and only n3 can tell. Rounds on the
@@ -48,7 +50,10 @@ export class MissingReplicaWait {
     return isOver;
   }
 
-  /** If the recovery has failed for another reason, such as a lost majority, the wait is reset. */
+  /**
+   * Warns once if the recovery has failed because of the missing replica. A failure for any other
+   * reason, such as a lost majority, resets the wait.
+   */
   onRecoveryFailed(): void {
     if (!this.#wasReplicaNeeded) this.#startedAtMs = undefined;
     else if (this.#lastWarning === undefined) this.#warnOnce('stage.waiting');

@@ -30,6 +30,7 @@ export interface StageMessage extends RequestScope, HashedKey {
  * response times.
  */
 export class StageCall implements ApplyCall {
+  /** The call has no horizon of its own. A stage contains one for each of its keys. */
   readonly horizon = NO_HORIZON;
   readonly source: ApplySource;
   readonly key: Uint8Array;
@@ -46,8 +47,9 @@ export class StageCall implements ApplyCall {
 
   constructor(
     context: CoordinatorContext,
-    private readonly peer: PeerState,
+    private readonly replica: PeerState,
     private readonly message: StageMessage,
+    /** Set only when asking for a vote. It lets the replica refuse a call that is too old. */
     readonly guard?: AcceptGuard,
   ) {
     this.source = message.source;
@@ -60,20 +62,21 @@ export class StageCall implements ApplyCall {
   }
 
   send(nowMs: number): void {
-    const { peer } = this;
+    const { replica } = this;
     this.#sentAtMs = nowMs;
-    peer.recordCallSent(peer.writes, nowMs, this.key.length + this.record.length);
-    peer.peer.apply(this, 0);
+    replica.recordCallSent(replica.writes, nowMs, this.key.length + this.record.length);
+    replica.peer.apply(this, /* slot */ 0);
   }
 
+  /** Receives the replica's response. The slot is unused, because this object is a single call. */
   onApplied(_slot: number, response: ApplyResponse): void {
-    const { peer } = this;
-    peer.recordResponse(
-      peer.writes,
+    const { replica } = this;
+    replica.recordResponse(
+      replica.writes,
       response,
       this.key.length + this.record.length,
       this.#sentAtMs,
     );
-    this.message.onResponse?.(peer, response);
+    this.message.onResponse?.(replica, response);
   }
 }

@@ -29,8 +29,9 @@ export class StageRecovery {
   ) {}
 
   /**
-   * Tries once to recover the stage. Resolves to `no majority`, without starting a round, if too
-   * few replicas are available. Rejects with a KvError.
+   * Tries once to recover the stage, and resolves to undefined once the stage is gone. If too few
+   * replicas are available, it starts no round and resolves to `no majority`. Rejects with a
+   * KvError.
    */
   async recover(
     stage: Stage,
@@ -42,8 +43,10 @@ export class StageRecovery {
     const { key, keyHash } = stage;
     const partition = partitionOf(keyHash);
     const localOnly = replicas.peers.filter(({ local }) => local);
-    // A tentative vote can be withdrawn without any other replica. A round would make the vote
-    // binding, and the keys would then stay locked until a majority is available.
+    // If this node coordinates the stage and nobody has relied on its own vote yet, it can withdraw
+    // that vote and delete the stage, without any other replica. A round would rely on the vote,
+    // and the keys would then stay locked until a majority is available. In all other cases,
+    // `withdrawVote` does nothing.
     stage.withdrawVote();
     if (stage.vote === 'withdrawn') return this.#drop(localOnly, stage);
     if (!replica.memberList.serves(partition))
@@ -60,16 +63,17 @@ export class StageRecovery {
     if (available.length < route.quorum || !available.some(({ local }) => local))
       return 'no majority';
 
-    // The local replica refuses a decision whose ballot is below its promise or its horizon.
+    // The local replica refuses a decision whose ballot is below its Paxos promise or its horizon.
+    // Both are stored in the same encoding, which `horizonVersion` decodes.
     const ballotMustExceed = higherVersion(
       horizonVersion(replica.promises.of(key, keyHash) ?? NO_BYTES),
       horizonVersion(replica.horizons.of(partition).promised),
     );
     const scope = { deadlineMs: clock.monotonicMs() + timeoutMs, traceparent: NO_BYTES };
     const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route };
-    const record = await this.decisions.choose(key, options, scope);
-    stage.learn(record);
-    await this.#release(route.peers, stage, record);
+    const chosenDecision = await this.decisions.choose(key, options, scope);
+    stage.learn(chosenDecision);
+    await this.#release(route.peers, stage, chosenDecision);
     return undefined;
   }
 
@@ -79,12 +83,14 @@ export class StageRecovery {
    * agree.
    */
   async chooseDeciders(partition: number, route: Route): Promise<Route> {
+    // Undefined unless a rescue is in progress.
     const survivors = await this.ports.findSurvivors(partition);
     const peers = route.peers.filter(({ nodeId }) => survivors?.includes(nodeId) ?? true);
     if (peers.length >= route.quorum || peers.length === 0) return route;
-    return new Route(peers, route.placementVersion, peers.length);
+    return new Route(peers, route.placementVersion, /* quorum */ peers.length);
   }
 
+  /** Deletes the stage on `peers`, which is only the local replica, without storing a decision. */
   async #drop(peers: readonly PeerState[], stage: Stage): Promise<undefined> {
     const response = await new Promise<ApplyResponse>((resolve) =>
       this.releases.drop(peers, stage, versionOf(stage.record), (_, answer) => resolve(answer)),

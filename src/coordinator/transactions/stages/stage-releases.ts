@@ -13,15 +13,23 @@ import { isRefusedByPromise, isStored } from '../../responses.js';
 import type { Route } from '../../peers/routes.js';
 import { StageCall, type StageMessage } from './stage-call.js';
 
+/**
+ * A queued release. `key` is the key of the transaction's decision, and `record` is the decision.
+ */
 interface Release extends HashedKey {
   readonly route: Route;
   readonly record: Uint8Array;
 }
 
 /**
- * Sends the messages that end a stage: its release or its drop, and the committed records for
- * replicas that have not voted. No message is retried, because a replica that misses a release or a
- * drop recovers its stage itself (stage-recovery.ts).
+ * Sends the three messages that end a stage:
+ *
+ * - `release` carries the decision, which replaces the stage.
+ * - `drop` deletes a stage without storing a decision, if the vote has failed or was withdrawn.
+ * - `accept` carries one committed record to a replica that has not voted, and so has no stage.
+ *
+ * No message is retried. A replica that misses a release or a drop finds out the decision itself
+ * (stage-recovery.ts), and a missed record gets a hint.
  *
  * The release of a commit is delayed briefly, so that it can share a frame and a disk sync with the
  * next request.
@@ -40,8 +48,8 @@ export class StageReleases {
     const { staging, timers } = this.context;
     const release = { route, key, keyHash, record };
     const stage = staging.replica.stages.find(release);
-    // If a call waits for the local stage, its request probably waits on the other replicas too.
-    // The release is then sent at once, as is the release of an abort.
+    // A request that waits for the local stage probably waits for the stages on the other replicas
+    // too. The release is then sent at once, as is the release of an abort.
     const isAwaited = stage?.isAwaited === true;
     stage?.learn(record);
     this.#pending.push(release);
@@ -67,6 +75,7 @@ export class StageReleases {
     version: Version,
     onResponse?: StageMessage['onResponse'],
   ): void {
+    // Only the version of this record matters.
     const record = encodeRecord(stage.key, { version, tombstone: true, value: NO_BYTES });
     this.send(peers, 'drop', stage, record, onResponse);
   }
@@ -80,21 +89,26 @@ export class StageReleases {
     writes: readonly StagedWrite[],
     hintHolderId: string | undefined,
   ): void {
-    // The local replica may have stored the stage by now, and would then delay these records.
+    // The local replica may have stored the stage since the vote ended. The stage would block these
+    // records until its release, so send the release first.
     if (peer.local) this.flush();
     for (const { key, record } of writes) {
       const keyHash = hashKey(key, this.context.keyGroups);
       // While the record is in transit, this node's reads of the key on that replica wait for it.
-      const trailing = peer.trailingAccepts.add(key, keyHash);
+      const inTransit = peer.trailingAccepts.add(key, keyHash);
       this.send([peer], 'accept', { key, keyHash }, record, (_, response) => {
-        peer.trailingAccepts.remove(trailing);
+        peer.trailingAccepts.remove(inTransit);
+        // A replica that has promised a higher ballot or horizon would refuse a hint's record too.
         if (hintHolderId !== undefined && !isStored(response) && !isRefusedByPromise(response))
           this.context.keepHint(peer.nodeId, key, hintHolderId);
       });
     }
   }
 
-  /** `onResponse` is called synchronously for a replica that is unavailable. */
+  /**
+   * Sends one message to each of `peers`. `source` is the kind of message. `onResponse` is called
+   * synchronously for a replica that is unavailable.
+   */
   send(
     peers: readonly PeerState[],
     source: ApplySource,

@@ -34,16 +34,21 @@ import { StageCall, type StageMessage } from './stage-call.js';
 export function mayVote(peer: PeerState, nowMs: number): boolean {
   if (peer.unavailableReason(nowMs) !== undefined || peer.isSuspected) return false;
   // While this node builds a burst of stages, it reads no responses, and every replica seems
-  // silent. So only a silence of `OVERDUE_CALL_MS` counts.
+  // silent. So only a silence of `OVERDUE_CALL_MS` counts. It also counts only if the replica was
+  // called recently, because older calls may simply have been lost.
   const isSilent =
     peer.writes.isSilent(nowMs, OVERDUE_CALL_MS) && peer.writes.isRecentlySilent(nowMs);
+  // A large message in transit explains a silence.
   return !isSilent || peer.peer.isTransferring === true;
 }
 
 /**
  * Sends a stage to its replicas, and decides how long to wait for their votes. {@link VoteTally}
- * derives the verdict. Until the verdict, this object is a request in flight (`isInFlight`), and so
- * gets ticks and a deadline. It is also the message that each {@link StageCall} sends.
+ * derives the verdict: `unanimous`, `majority`, `refused` (no majority can vote) or `undecided`.
+ *
+ * Until the verdict, this object is a request in flight (`isInFlight`), so the coordinator calls
+ * `onTick` periodically and `expire` at the deadline. It is also the message that each
+ * {@link StageCall} sends.
  */
 export class StageVotes extends InFlightRequest implements StageMessage {
   readonly source = 'stage';
@@ -91,9 +96,11 @@ export class StageVotes extends InFlightRequest implements StageMessage {
    * Sends the stage, and resolves to the verdict. Rejects with TIMED_OUT if the deadline passes or
    * the request is abandoned first.
    *
-   * A voter may lose its disk, and so its vote, while the call to another replica is in transit.
-   * The voter's rebuild makes its sources refuse calls that were sent earlier (see `seenCommit` in
-   * core/paxos/accept-guard.ts). For that to work, all calls must be sent before the first vote.
+   * Suppose that n1 votes and then loses its disk, while the call to n2 is still in transit. n1
+   * rebuilds from n2, and finds no stage there. If n2 voted afterwards, this coordinator would
+   * count two votes, of which only one exists. So each call carries `seenCommit`, the receiver's
+   * commit counter as last seen here, from which n2 can tell that the call predates the rebuild and
+   * refuse it. For that to work, all calls must be sent before the first vote.
    */
   collect(): Promise<StageVerdict> {
     const { context } = this;
@@ -104,7 +111,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
       const seenCommit = peer.local ? context.staging.replica.commitCounter : peer.peer.seenCommit;
       if (seenCommit === undefined || !mayVote(peer, nowMs)) return;
       this.tally.recordSent(slot);
-      // The guard carries only `seenCommit`. The stage has a base and a horizon for each key.
+      // The guard is only the envelope for `seenCommit`. Its other fields serve guarded accepts.
       const guard = { decisionKey: undefined, base: NO_BYTES, horizon: NO_BYTES, seenCommit };
       new StageCall(context, peer, this, guard).send(nowMs);
     });
@@ -143,6 +150,7 @@ export class StageVotes extends InFlightRequest implements StageMessage {
     const nowMs = this.context.clock.monotonicMs();
     if (!this.isInFlight) return this.#onAnswerAfterVerdict(peer, answer, nowMs);
     if (answer === 'voted') peer.wasLastVoteOverdue = false;
+    // After the deadline, `expire` ends the voting.
     if (nowMs < this.deadlineMs) this.#advance(nowMs);
   }
 
@@ -155,7 +163,10 @@ export class StageVotes extends InFlightRequest implements StageMessage {
       this.onUnanimousAfterVerdict?.();
   }
 
-  /** Also sets `#ownStage`. The local vote counts only if the replica still holds this stage. */
+  /**
+   * Also sets `#ownStage`. The local vote counts only if the replica still holds this stage. An
+   * `unreachable` replica was never sent the call, so it counts as refusing.
+   */
   #interpretResponse(peer: PeerState, { kind }: ApplyResponse): VoteAnswer {
     if (kind !== 'applied')
       return kind === 'refused' || kind === 'unreachable' ? 'refused' : 'unknown';
@@ -167,9 +178,10 @@ export class StageVotes extends InFlightRequest implements StageMessage {
   }
 
   /**
-   * A node that is cut off from the others must not keep its keys locked. The local vote is
-   * therefore tentative at first. It becomes binding once a majority has voted, and is withdrawn if
-   * the vote ends without a majority. A recovery of the stage may have withdrawn it even earlier.
+   * A node that is cut off from the others must not keep its keys locked. The vote of its own
+   * replica is therefore tentative at first, which means that it can be withdrawn. It becomes
+   * binding once a majority has voted, and is withdrawn if the voting ends without a majority. The
+   * replica may have withdrawn it even earlier, to unlock the keys (stage-recovery.ts).
    */
   #updateOwnVote(): void {
     const stage = this.#ownStage;

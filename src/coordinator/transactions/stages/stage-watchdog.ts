@@ -1,5 +1,6 @@
 // A stage locks its keys until its coordinator releases it. If the coordinator dies or the release
-// is lost, the replica must recover the stage itself (stage-recovery.ts). This file decides when.
+// is lost, the replica must *recover* the stage: it runs a Paxos round on the transaction's
+// decision, and releases the stage itself (stage-recovery.ts). This file decides when.
 
 import { INTENT_WAIT_MS, LONG_SILENCE_MS, MIN_SILENCE_MS } from '../../../core/load/tuning.js';
 import type { HashedKey } from '../../../io/messages/peer.js';
@@ -18,6 +19,11 @@ import type { StageRecovery } from './stage-recovery.js';
  * pause of this process therefore does not make a stage look abandoned.
  */
 const CHECK_INTERVAL_MS = MIN_SILENCE_MS / 2;
+/** A younger stage is left alone, because even a healthy coordinator may pause for this long. */
+const MIN_RECOVERY_AGE_MS = MIN_SILENCE_MS;
+/** A longer gap between two checks means that this process was frozen. */
+const MAX_AWAKE_GAP_MS = LONG_SILENCE_MS;
+const RETRY_PAUSE_MS = INTENT_WAIT_MS;
 
 /** What the watchdog keeps for a stage, from the start of the stage's first recovery. */
 class RecoveryState {
@@ -28,7 +34,10 @@ class RecoveryState {
   /** Why the last recovery failed. */
   lastError: string | undefined;
 
-  constructor(readonly replicaWait: MissingReplicaWait) {}
+  constructor(
+    /** Limits the wait for a replica that is down, and that alone can tell the outcome. */
+    readonly replicaWait: MissingReplicaWait,
+  ) {}
 }
 
 /**
@@ -91,7 +100,7 @@ export class StageWatchdog {
     const scheduledAtMs = clock.monotonicMs();
     this.#cancelTimer = timers.after(CHECK_INTERVAL_MS, () => {
       this.#cancelTimer = undefined;
-      this.#awakeMs += Math.min(clock.monotonicMs() - scheduledAtMs, LONG_SILENCE_MS);
+      this.#awakeMs += Math.min(clock.monotonicMs() - scheduledAtMs, MAX_AWAKE_GAP_MS);
       this.#probes.addWaitingTime(CHECK_INTERVAL_MS);
       for (const stage of this.replica.stages.list()) this.#check(stage);
       this.#scheduleCheck();
@@ -100,11 +109,13 @@ export class StageWatchdog {
 
   #check(stage: Stage): void {
     const ageMs = (stage.ageMs += CHECK_INTERVAL_MS);
-    if (ageMs < MIN_SILENCE_MS) return;
+    if (ageMs < MIN_RECOVERY_AGE_MS) return;
     const state = this.#states.get(stage);
     if (state !== undefined && ageMs < state.retryAtAgeMs) return;
     const route = routeOf(this.context.routes(), stage.keyHash);
     const maxCommitMs = this.#estimateMaxCommitMs(route);
+    // A recovery may take twice as long as a slow commit, and at least twice `LONG_SILENCE_MS`, the
+    // time after which a single call may be lost.
     const timeoutMs = 2 * Math.max(LONG_SILENCE_MS, maxCommitMs);
     if (state?.runningSinceAgeMs === undefined) {
       if (this.#needsRecovery(stage, route, maxCommitMs))
@@ -119,7 +130,8 @@ export class StageWatchdog {
 
   /**
    * How long a healthy coordinator may take to release a stage. A silence threshold is four typical
-   * response times, so this allows for eight round trips or disk syncs.
+   * response times, so two thresholds allow for eight round trips or disk syncs. The minimum is the
+   * time that a write waits for a conflicting transaction.
    */
   #estimateMaxCommitMs({ peers }: Route): number {
     let slowestMs = this.replica.diskTimes.silenceThresholdMs();
@@ -130,9 +142,9 @@ export class StageWatchdog {
 
   #needsRecovery(stage: Stage, route: Route, maxCommitMs: number): boolean {
     const isTooOld = stage.ageMs >= maxCommitMs;
-    // This node coordinates the stage, and is still collecting votes. A recovery would withdraw its
-    // own vote. That is worthwhile only if a write waits for one of the keys, and no large message
-    // in transit explains the delay.
+    // A `tentative` vote means that this node coordinates the stage, and is still collecting votes.
+    // A recovery would withdraw this node's own vote. That is worthwhile only if a write waits for
+    // one of the keys, and no large message in transit explains the delay.
     if (stage.vote === 'tentative')
       return (
         isTooOld &&
@@ -140,7 +152,8 @@ export class StageWatchdog {
         !route.peers.some(({ peer }) => peer.isTransferring)
       );
     if (isTooOld) return true;
-    // A younger stage is recovered only if waiting for its release is pointless.
+    // A younger stage is recovered only if waiting for its release is pointless: the release has
+    // failed or been missed, this node has withdrawn its own vote, or the coordinator is gone.
     if (stage.isBeingRemoved) return false;
     if (stage.expectsNoRelease || stage.vote === 'withdrawn') return true;
     return stage.isUndecided && this.#probes.isCoordinatorUnavailableOrSilent(stage, route);
@@ -158,7 +171,7 @@ export class StageWatchdog {
       // No round was started, so the next check can try again without a pause.
       state.lastError = 'too few of its replicas are available';
     } catch (error) {
-      state.retryAtAgeMs = stage.ageMs + INTENT_WAIT_MS;
+      state.retryAtAgeMs = stage.ageMs + RETRY_PAUSE_MS;
       state.lastError = asKvError(error).message;
     } finally {
       state.runningSinceAgeMs = undefined;

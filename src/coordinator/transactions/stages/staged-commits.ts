@@ -42,7 +42,7 @@ import type { StageReleases } from './stage-releases.js';
 import { mayVote, StageVotes } from './stage-votes.js';
 import { WriterIds } from '../writer-ids.js';
 
-/** In decisions and results, `lost` means that a check has failed. */
+/** In decisions and results, `lost` means that a check has failed, and `applied` means a commit. */
 const CHECK_FAILED: Decision = { kind: 'aborted', isLost: true };
 
 type StagedResult =
@@ -92,7 +92,7 @@ export class StagedCommits {
   async commit(attempt: Attempt): Promise<StagedResult | undefined> {
     const { context, releases } = this;
     const { request, items, decisionKey: key } = attempt;
-    const table = context.routes();
+    const routesAtStart = context.routes();
     const route = this.chooseRoute(attempt);
     if (route === undefined) return undefined;
     const found = await readLocalRecords(context, route, attempt);
@@ -100,10 +100,11 @@ export class StagedCommits {
     const stage = this.#build(attempt, found);
     if (stage === undefined) return this.#confirmFailedCheck(attempt, found);
     // The request may have ended, or the members may have changed, during the read.
-    if (!request.isInFlight || context.routes() !== table) return undefined;
+    if (!request.isInFlight || context.routes() !== routesAtStart) return undefined;
 
     const { version, writes } = stage;
-    // From here on, the transaction may commit even if the request fails.
+    // From here on, the transaction may commit even if the request fails. An error reports this
+    // `outcome` to the client: 'unknown', or 'none' if the request has certainly had no effect.
     request.outcome = 'unknown';
     // Earlier stages may still lock these keys, so their releases must arrive first.
     releases.flush();
@@ -142,8 +143,9 @@ export class StagedCommits {
     const table = routes();
     const route = routeOf(table, hashKey(request.operation.key, this.context.keyGroups));
     const { peers, quorum } = route;
-    // Stages need an odd number of replicas, and at least three. A rebuild waits until its sources
-    // have decided their stages, and with an even number the sources are not a majority.
+    // Stages need an odd number of replicas, and at least three. A replica that has lost its data
+    // rebuilds from some of the others, and waits until they have decided their stages. With an
+    // even number of replicas, those others are not a majority, and might be unable to decide.
     if (peers.length === 1 || peers.length % 2 === 0) return undefined;
     if (
       !items.every(({ key }) =>
@@ -168,6 +170,7 @@ export class StagedCommits {
     const writes: StagedWrite[] = [];
     let bytes = 0;
     for (const item of items) {
+      // `writes` has one entry for each earlier item, so its length is this item's index.
       const { record: base, horizon = NO_BYTES } = found[writes.length] as LocalRecord;
       const record = buildStagedRecord(item, id, {
         record: base,
@@ -186,9 +189,10 @@ export class StagedCommits {
   }
 
   /**
-   * Handles a transaction whose check fails on the local replica. That replica may be out of date,
-   * so LINEARIZABLE reads must confirm the failure. An abort must then be written as the decision,
-   * or a retry could still commit. No key is locked.
+   * Handles a transaction for which no stage could be built, in case the cause is a check that
+   * fails on the local replica. That replica may be out of date, so LINEARIZABLE reads must confirm
+   * the failure. An abort must then be written as the decision, or a retry could still commit. No
+   * key is locked.
    *
    * Resolves to undefined, so that the transaction uses intents, unless a check has certainly
    * failed.
@@ -204,11 +208,13 @@ export class StagedCommits {
     if (compareVersions(id, horizonVersion(horizon)) <= 0) return undefined;
     const localFailure = findFailedCheck(items, local, clock.wallMs());
     if (localFailure === -1) return undefined;
+    // Earlier stages on these keys would block the reads.
     this.releases.flush();
     // The response names the first check that fails, so the earlier checks are confirmed too.
     const checked = items.slice(0, localFailure + 1).filter(({ expect }) => expect.length > 0);
     const reading = Promise.all(checked.map((item) => this.keyOperations.read(item.key, request)));
-    // The reads have started, so the next commit on these keys need not wait any longer.
+    // This coordinator runs the commits on a key one at a time. The reads have started, so the next
+    // commit need not wait any longer.
     request.releaseKeys?.();
     const responses = await reading;
     // The time 0 turns expiry off, because the reads have already decided what has expired.
@@ -234,12 +240,13 @@ export class StagedCommits {
     verdict: 'unanimous' | 'majority' | 'undecided',
     votes: StageVotes,
   ): Uint8Array | Promise<Uint8Array> {
-    // The round proposes to abort, but commits instead if it finds the stage on a majority.
+    // `undecided` means that no majority is known to have voted. The round proposes to abort, but
+    // commits instead if it finds the stage on a majority.
     if (verdict === 'undecided') return this.decisions.choose(key, { proposed: ABORTED }, request);
     invariant(votes.tally.hasMajority, 'a stage would commit without the votes of a majority');
     const id = readTransactionId(key);
     const proposed = buildStagedDecision(version);
-    const commit = encodeDecision(key, proposed, id, ZERO_VERSION);
+    const commit = encodeDecision(key, proposed, /* ballot */ id, /* horizon */ ZERO_VERSION);
     if (verdict === 'unanimous') return commit;
     // The transaction id is the lowest ballot, so the round needs no prepare. If the last vote
     // arrives during the round, the commit is certain at once.

@@ -28,6 +28,8 @@ import { asPut, decodeWrite, encodeWrite, expiryOfWrite, type ItemWrite } from '
 
 /** The length of the list that `encodeIntent` writes. */
 const INTENT_FIELD_COUNT = 5;
+/** An encoded version has 8 bytes of timestamp, and then 8 bytes of writer id. */
+const WRITER_ID_OFFSET = 8;
 
 /** An intent, as it is stored in the key's record next to the current value. */
 export interface Intent {
@@ -53,17 +55,14 @@ export type AttemptOutcome =
 /** The known outcomes, by attempt. */
 export type ResolvedAttempts = ReadonlyMap<string, AttemptOutcome>;
 
-/**
- * Returns the attempt that committed a transaction, which is the writer id (the last 8 bytes) of
- * its version.
- */
+/** Returns the attempt that committed a transaction, which is the writer id of its version. */
 export function attemptOf(version: Version): string {
-  return Buffer.from(encodeVersion(version)).toString('hex', 8);
+  return Buffer.from(encodeVersion(version)).toString('hex', WRITER_ID_OFFSET);
 }
 
 /**
- * Derives the outcome of one attempt from the decision of its transaction. At most one attempt
- * commits, so the others count as aborted even if the transaction was applied.
+ * Derives the outcome of one attempt from the decision of its transaction. An `applied` decision
+ * commits exactly one attempt, so the transaction's other attempts count as aborted.
  */
 export function deriveOutcome(attempt: string, decision: Decision): AttemptOutcome {
   return decision.kind === 'applied' && attemptOf(decision.version) === attempt
@@ -96,22 +95,25 @@ export function decodeIntent(record: Uint8Array | undefined): Intent | undefined
   return {
     decisionKey: decisionKey as Uint8Array,
     attempt: toHex(attemptBytes as Uint8Array),
-    placedAt: readVersion(placedAt as Uint8Array, 0),
-    startedWallMs: readWallMs(startedAt as Uint8Array, 0),
+    placedAt: readVersion(placedAt as Uint8Array, /* offset */ 0),
+    startedWallMs: readWallMs(startedAt as Uint8Array, /* offset */ 0),
     write: decodeWrite(write),
   };
 }
 
 /**
- * Returns the record as clients get it. An extended header is returned unchanged, because it ends
- * before the intent.
+ * Returns the record as clients get it, without its intent. `record` may also be only an extended
+ * header. That is returned unchanged, because it ends before the intent.
  */
 export function withoutIntent(key: Uint8Array, record: Uint8Array): Uint8Array {
   const fields = hasIntent(record) ? decodeRecord(record) : undefined;
   return fields === undefined ? record : encodeRecord(key, { ...fields, intent: undefined });
 }
 
-/** Returns the record's fields after its intent has been applied or dropped. */
+/**
+ * Returns the record's fields after its intent has been applied or dropped. A caller that has
+ * already decoded the intent passes it as the third argument.
+ */
 export function resolveIntent(
   record: Uint8Array,
   outcome: AttemptOutcome,
@@ -124,16 +126,19 @@ export function resolveIntent(
   if (compareVersions(outcome.version, changedVersionOf(record)) < 0) return fields;
   return {
     ...fields,
+    // The version of the value's last change, which is the version that users see.
     changed: outcome.version,
     tombstone: write.kind === 'delete',
     value: asPut(write)?.value ?? NO_BYTES,
+    // A time to live counts from the timestamp in the transaction's id.
     expiresAtMs: expiryOfWrite(write, readTransactionId(decisionKey)),
   };
 }
 
 /**
- * Whether this is a plain write to which {@link withMissedIntent} has attached an intent. Such a
- * write may never take effect.
+ * Whether this is a plain write to which {@link withMissedIntent} has attached an intent. If the
+ * intent's transaction commits at a higher version, it replaces the write. So a reader cannot
+ * return this value until it knows the transaction's outcome.
  */
 export function carriesMissedIntent(header: Uint8Array): boolean {
   return hasIntent(header) && isPlainRecord(header);

@@ -1,16 +1,18 @@
 // Computes the record that a CASPaxos round proposes for a key that transactions use. The
 // coordinator calls `decideWithIntents` between the round's prepare and accept phases. A
-// transaction takes three steps, each of which is one round on one key:
+// transaction takes three steps, each of which is one round per key:
 //
 // 1. `place` adds an intent to each of the transaction's keys.
-// 2. `decide` stores the decision, commit or abort, under a separate key.
+// 2. `decide` stores the decision, commit or abort, under a separate key: the *decision key*.
 // 3. `resolve` applies each intent if the transaction committed, and drops it otherwise.
+//
+// A fourth kind of step, `settle`, removes the intent of a transaction that was abandoned.
 
 import { NO_BYTES } from '../../bytes.js';
 import { findFutureFloor, recordRequest } from '../../paxos/deduplication.js';
-import { RESULT_CODES } from '../../paxos/dedup-table.js';
+import { RESULT_CODES, UNKNOWN_RESULT } from '../../paxos/dedup-table.js';
 import {
-  decide,
+  decide as proposeReadOrWrite,
   buildInitialDedupTable,
   meetsExpectation,
   liveRecordOf,
@@ -52,7 +54,7 @@ interface PlaceStep {
 
 /**
  * What one Paxos round does for a transaction. The round runs as a LINEARIZABLE read, which returns
- * the chosen record. A `DecideStep` proposes the decision, under the decision's own key.
+ * the chosen record.
  */
 export type TransactionStep =
   | PlaceStep
@@ -60,6 +62,7 @@ export type TransactionStep =
   | { readonly kind: 'resolve' }
   /** Resolves any intent, aborting its transaction if necessary. */
   | { readonly kind: 'settle' }
+  /** Proposes a decision. The round's key is then the decision key. */
   | DecideStep;
 
 /** The round cannot propose anything until it knows the outcome of this intent. */
@@ -69,9 +72,8 @@ export interface BlockedByIntent {
 }
 
 /**
- * Computes what a round proposes. For a key without an intent, it mostly defers to {@link decide},
- * which computes the proposal for an ordinary read or write. A round that finds an intent does one
- * of three things:
+ * Computes what a round proposes. An ordinary read or write of a key without an intent is left to
+ * {@link proposeReadOrWrite}. A round that finds an intent does one of three things:
  *
  * - If the intent's outcome is known, the round applies or drops the intent, and continues.
  * - If the round leaves the value unchanged, it keeps the intent in the record.
@@ -80,7 +82,7 @@ export interface BlockedByIntent {
  * As a result, whatever a transaction has checked stays true until its decision is chosen.
  *
  * `prepared` is what the prepare phase found. `step` is set if the round belongs to a transaction.
- * `resolved` has the outcomes (committed or aborted) that are known so far.
+ * `resolved` has the known outcomes (committed or aborted) of the attempts that placed intents.
  */
 export function decideWithIntents(
   request: LinearRequest,
@@ -90,10 +92,13 @@ export function decideWithIntents(
 ): Proposal | ForgottenRequest | BlockedByIntent {
   const { key, change } = request;
   const { record, ballot, nowMs } = prepared;
+
+  // In the first two cases, `key` is a decision key, which never has an intent.
   if (step?.kind === 'decide') return toReadProposal(proposeDecision(key, step, prepared), ballot);
-  // A majority has the transaction's stage, so the commit may have been acknowledged. Even a read
-  // must then propose to commit, or its record could replace the decision, which has a lower
-  // ballot.
+  // A transaction can also commit without intents, as a stage that replicas store under its
+  // decision key. `staged` is set if a majority has that stage, so the client may have been told of
+  // the commit. Even a read must then propose the commit. If it proposed a record without a
+  // decision, its higher ballot could replace the commit.
   if (prepared.staged !== undefined) {
     const commit = { kind: 'decide', proposed: buildStagedDecision(prepared.staged) } as const;
     return toReadProposal(proposeDecision(key, commit, prepared), ballot);
@@ -101,26 +106,31 @@ export function decideWithIntents(
 
   const intent = decodeIntent(record);
   if (record === undefined || intent === undefined) {
-    if (step?.kind !== 'place') return decide(request, prepared);
+    if (step?.kind !== 'place') return proposeReadOrWrite(request, prepared);
     return proposeSameValue(key, record && decodeRecord(record), prepared, step);
   }
 
   const outcome = resolved?.get(intent.attempt);
   if (outcome !== undefined && canResolveAt(ballot, outcome)) {
     const fields = resolveIntent(record, outcome, intent);
-    const current = recordCommitIfInFuture(fields, intent, outcome, prepared);
-    if (change.kind !== 'read') return decide(request, prepared, current);
+    const current = listCommitAfterClockFault(fields, intent, outcome, prepared);
+    if (change.kind !== 'read') return proposeReadOrWrite(request, prepared, current);
     return proposeSameValue(key, current, prepared, step);
   }
 
-  // Even a read can change the value. Its round rewrites the record, which would make a plain write
-  // permanent, or turn an expired value into a tombstone.
+  // Every round stores its record on a majority. In two cases, even a read would thereby change the
+  // value that the intent's transaction has checked:
+  // - The record is a plain write, which a replica accepted because it had missed the intent.
+  // - The value has expired, and the round would store a tombstone instead.
   const wouldChangeValue = isPlainRecord(record) || isExpired(record, nowMs);
   if (wouldChangeValue || !canPassIntent(request, step)) return { kind: 'blocked', intent };
   return proposeSameValue(key, decodeRecord(record), prepared, step);
 }
 
-/** Whether a request can complete without knowing the outcome of an intent on its key. */
+/**
+ * Whether a request can complete without knowing the outcome of an intent on its key. An ordinary
+ * read can, and so can a `resolve` step, which leaves the intents of other attempts alone.
+ */
 export function canPassIntent(
   { change }: LinearRequest,
   step: TransactionStep | undefined,
@@ -132,8 +142,9 @@ export function canPassIntent(
  * Whether a round with this ballot may apply or drop an intent. Dropping is always allowed.
  *
  * Ballots and commit versions are both versions. A coordinator that commits at version 10 applies
- * its intents with ballot 10, and skips the prepare phase. It would therefore overlook a round with
- * ballot 9 that had already applied the intent. So only ballots from 10 up may apply it.
+ * its intents with ballot 10, and skips the prepare phase. If a round with ballot 9 had already
+ * applied the intent and changed the value again, that change would be overlooked and lost. So only
+ * ballots from 10 up may apply the intent.
  */
 function canResolveAt(ballot: Version, outcome: AttemptOutcome): boolean {
   return outcome.kind === 'aborted' || compareVersions(ballot, outcome.version) >= 0;
@@ -166,14 +177,16 @@ function proposeSameValue(
 }
 
 /**
- * Returns `fields`, with the commit added to the key's deduplication table if a wrong clock makes
- * that necessary.
+ * Returns `fields`, the key's record after its intent was resolved. If a wrong clock has pushed the
+ * key's versions into the future, the commit is also added to the key's deduplication table.
  *
- * A delayed plain write normally compares versions to learn that the commit overwrote it. But a
- * wrong clock can push versions into the future, where they say nothing about the real order. The
- * delayed write then consults the table instead, so the commit must be listed there.
+ * Suppose that a put is stamped at time 5, and a transaction that began at time 7 overwrites it. A
+ * retry of the put must not bring the old value back. Normally the retry sees that the commit's
+ * version is above 5, and has no effect. But a version such as 99 from a wrong clock says nothing
+ * about the real order. The retry then searches the table for a request from after time 5, and must
+ * find the transaction there.
  */
-function recordCommitIfInFuture(
+function listCommitAfterClockFault(
   fields: RecordFields,
   { decisionKey }: Intent,
   outcome: AttemptOutcome,
@@ -185,14 +198,19 @@ function recordCommitIfInFuture(
   const { version } = outcome;
   const table = buildInitialDedupTable(fields, horizon);
   const maxDriftMs = maxAcceptedWallMs - nowMs;
-  if (version.wallMs <= maxAcceptedWallMs && !findFutureFloor(table, nowMs, maxDriftMs))
-    return fields;
+  const isCommitInFuture = version.wallMs > maxAcceptedWallMs;
+  // The floor is the highest request id that the table has evicted.
+  const isFloorInFuture = findFutureFloor(table, nowMs, maxDriftMs) !== undefined;
+  if (!isCommitInFuture && !isFloorInFuture) return fields;
   const entry = { id: readTransactionId(decisionKey), result: RESULT_CODES.applied, version };
   return { ...fields, dedupTable: recordRequest(table, entry, nowMs, maxDriftMs) };
 }
 
-/** Wraps a record as the proposal of a read, which has no result code of its own. */
+/**
+ * Wraps a record as the proposal of a read, which reports `version` to its caller. The other fields
+ * describe the result of a write, and stay empty.
+ */
 function toReadProposal(record: Uint8Array, version: Version): Proposal {
-  const result = { code: 0, version } as const;
+  const result = { code: UNKNOWN_RESULT, version } as const;
   return { kind: 'propose', record, result, isChange: false, futureFloor: undefined };
 }

@@ -38,14 +38,17 @@ import {
 /** The feature flag of nodes that can store stages. It changes the stored format. */
 export const STAGED_COMMITS_FEATURE = 'staged-commits';
 
-/** One key of a stage. A replica votes only if it has nothing newer than `base` and `horizon`. */
+/**
+ * One key of a stage. A replica votes for the stage only if its own record of the key is no newer
+ * than `base`, and its own horizon no higher than `horizon`.
+ */
 export interface StagedWrite {
   readonly key: Uint8Array;
   /** The header of the key's record as the coordinator read it. Empty if there was no record. */
   readonly base: Uint8Array;
-  /** The committed tombstone GC horizon of the replica from which the base was read. */
+  /** The tombstone GC horizon of the replica from which `base` was read. Empty if it has none. */
   readonly horizon: Uint8Array;
-  /** The key's record after the commit. */
+  /** The key's record after the commit. It has the same version as the stage. */
   readonly record: Uint8Array;
 }
 
@@ -86,6 +89,7 @@ export function decodeStage(stage: Uint8Array): StageBody | undefined {
   return { coordinatorId: toLatin1(coordinator), writes };
 }
 
+/** Compares the versions in the headers of two records or stages. */
 export function haveSameVersion(a: Uint8Array, b: Uint8Array): boolean {
   return compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) === 0;
 }
@@ -110,25 +114,29 @@ export function evaluateCheck(
 }
 
 /**
- * Builds a key's record as it will be after the commit, with `ballot` as its version. A key that is
- * only checked or read keeps its value, but gets the new version too, so that no older write can
- * change it afterwards.
+ * Builds a key's record as it will be after the commit. A key that is only checked or read keeps
+ * its value, but gets the commit's version too, so that no older write can change it afterwards.
+ *
+ * The last argument has the type of a Paxos prepare's result, although no prepare has run: `record`
+ * and `horizon` come from the coordinator's own replica, and `ballot` is the commit's version.
  *
  * Returns undefined if the check fails, or if the key needs a Paxos round because it has an intent,
  * a ballot lease, or versions from a wrong clock.
  */
 export function buildStagedRecord(
   { key, expect, write }: TransactionItem,
-  id: Version,
+  transactionId: Version,
   { record, horizon, ballot: version, nowMs, maxAcceptedWallMs }: PreparedState,
 ): Uint8Array | undefined {
   if (record !== undefined && hasIntent(record)) return undefined;
-  // A ballot lease reserves the versions up to its end. A version beyond that end would be ahead of
-  // the clock, and would shadow later plain writes.
+  // A ballot lease reserves the key's versions up to the lease's end, so the commit would need a
+  // later version. That version would be ahead of the clock, and would shadow later plain writes.
   if (record !== undefined && isLeased(record) && version.wallMs < leasedUntilMs(record))
     return undefined;
   const current = record && decodeRecord(record);
   const dedupTable = buildInitialDedupTable(current, horizon);
+  // A wrong clock has been at work if the commit's version, or the floor of the key's deduplication
+  // table, is in the future.
   if (version.wallMs > maxAcceptedWallMs) return undefined;
   if (findFutureFloor(dedupTable, nowMs, maxAcceptedWallMs - nowMs)) return undefined;
 
@@ -139,8 +147,10 @@ export function buildStagedRecord(
   if (expectation && !meetsExpectation(before, changed, expectation)) return undefined;
 
   const put = asPut(write);
-  const expiresAtMs = write && expiryOfWrite(write, id);
+  const expiresAtMs = write && expiryOfWrite(write, transactionId);
   const written = put && { version, tombstone: false, value: put.value, expiresAtMs };
+  // `after` is undefined if the key is absent, is deleted, or gets a value that has already
+  // expired.
   const after = write === undefined ? before : liveRecordOf(written, nowMs);
   return encodeRecord(key, {
     version,

@@ -15,9 +15,16 @@ export type StageVerdict = 'unanimous' | 'majority' | 'refused' | 'undecided';
 /** `unknown` means that the call failed, so the replica may or may not have stored the stage. */
 export type VoteAnswer = 'voted' | 'refused' | 'unknown';
 
-/** Counts the votes on a stage. It does no I/O. A replica that is not asked counts as refusing. */
+/**
+ * Counts the votes on a stage. It does no I/O. A replica that is not asked counts as refusing.
+ *
+ * A replica is identified by its slot, which is its position among the stage's replicas. `Slots` is
+ * a set of slots, with one bit for each.
+ */
 export class VoteTally {
+  /** The replicas that were asked, and whose calls have not ended. */
   #pending: Slots = NO_SLOTS;
+  /** The replicas that have stored the stage, and have not withdrawn that vote. */
   #voted: Slots = NO_SLOTS;
   /** The replicas that have voted or refused, even if they have withdrawn since. */
   #answered: Slots = NO_SLOTS;
@@ -25,6 +32,7 @@ export class VoteTally {
   #refused: Slots;
 
   constructor(
+    /** All replicas of the stage's keys. */
     private readonly all: Slots,
     /** The size of a majority. */
     private readonly needed: number,
@@ -78,8 +86,9 @@ export class VoteTally {
   }
 
   /**
-   * Stops counting a vote. A withdrawal is not a refusal, because the stage may still be on disk,
-   * where it would count again after a restart.
+   * Stops counting a vote. The coordinator withdraws the vote of its own replica if no majority
+   * forms. A withdrawal is not a refusal, because the stage may still be on disk, where it would
+   * count again after a restart.
    */
   recordWithdrawal(slot: number): void {
     this.#voted &= ~slotBit(slot);
