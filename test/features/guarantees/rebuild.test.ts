@@ -1,10 +1,13 @@
+// `onNodes('abc')` simulates n1, n2 and n3 in the zones a, b and c. `WRITES.stage` commits one
+// transaction that puts the value under the given keys.
 import { expect, test } from 'vitest';
 import { onNodes } from '../stages/scenes.js';
 import { connectOnlyTo, WRITES } from './requests.js';
 
-test('the SDK sends a transaction past a node that is being rebuilt and does not know yet which features are finalized', () =>
+test('the SDK routes a transaction around a node that is being rebuilt and does not know yet which features are finalized', () =>
   onNodes('abc', async (sim) => {
     const machine = sim.machine('n1');
+    // Restarts n1 with an empty disk, so that it has to be rebuilt.
     sim.wipe('n1');
     await sim.until(() => machine.node?.replica.servingState.state === 'refilling');
     // Keeps the rebuild from finishing.

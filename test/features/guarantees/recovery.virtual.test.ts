@@ -3,6 +3,12 @@
 // `testAfterEachWrite` runs a test once for each state in which a fault can find the last write
 // (see last-writes.ts). All keys start as `old`, and `scene.interrupt` writes `new` and injects the
 // fault. n1 and n3 have every acknowledged write, whereas n2 may have missed it.
+//
+// `scene.allowedValues` is `new` if the write was acknowledged, and otherwise `old` or `new`.
+// `scene.expectWritesKept` checks every kind of read against these values, and returns what it
+// read. `scene.expectWritable` tries every kind of write, and leaves all keys as `later`.
+// `stagedOn` names the nodes that store a stage, and is '' if none does. The sleeps are generous
+// virtual times for background work.
 
 import { describe, expect, test } from 'vitest';
 import { idsOf } from '../../../src/core/members/member-list.js';
@@ -38,7 +44,7 @@ const KEPT_RANGES = [ALL_RECORDS, ALL_STAGES];
 
 function restartTrusted(sim: ChangingCluster, id: string): void {
   const machine = sim.machine(id);
-  machine.crash(false);
+  machine.crash(/* powerLoss */ false);
   machine.seeded = { ...machine.seeded, trustFolder: true };
   machine.start();
 }
@@ -68,9 +74,9 @@ describe.each(['n1', 'n3'])('when the machine of %s is lost', (id) => {
     'its replacement gets every acknowledged write, while the cluster serves',
     async (scene) => {
       const { sim } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(true));
-      await sim.change(replacing(id, 'n4', id), 'n2');
-      sim.machine(otherHolder).crash(true);
+      await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true));
+      await sim.change(replacing(id, 'n4', /* dead */ id), /* via */ 'n2');
+      sim.machine(otherHolder).crash(/* powerLoss */ true);
       await scene.expectWritesKept();
       await scene.expectWritable();
     },
@@ -81,8 +87,8 @@ describe.each(['n1', 'n3'])('when the machine of %s is lost', (id) => {
     'and declared absent, it brings nothing back when it returns',
     async (scene) => {
       const { sim } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(true));
-      await sim.begin({ ...adding('n4', 'b'), absent: [id] }, 'n2');
+      await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true));
+      await sim.begin({ ...adding('n4', /* zone */ 'b'), absent: [id] }, /* via */ 'n2');
       await scene.expectWritesKept();
       await scene.expectWritable();
       await sim.untilChangeEnds();
@@ -97,7 +103,7 @@ describe.each(['n1', 'n3'])('when the machine of %s is lost', (id) => {
   testAfterEachWrite('a backup has every acknowledged write, and is restored', async (scene) => {
     const { sim, kv } = scene;
     const backups = new SimBackups(sim.world);
-    await scene.interrupt(() => sim.machine(id).crash(true));
+    await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true));
     await backups.take(kv);
     const saved = KEYS.map((key) => backups.taken[0]?.saved.get(key)?.value);
     for (const value of saved) expect(scene.allowedValues).toContain(value);
@@ -111,9 +117,10 @@ describe.each(['n1', 'n3'])('when the machine of %s is lost', (id) => {
     const { sim, kv } = scene;
     const seen = new WatchRecorder(kv.watch());
     await sim.sleep(3_000);
-    await scene.interrupt(() => sim.machine(id).crash(true));
+    await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true));
     await scene.untilWriteDeadline();
     await sim.sleep(5_000);
+    // The recorder has one line `k=value` for each change, and each key is one letter.
     const last = KEYS.map((key) => seen.lines.findLast((line) => line.startsWith(key))?.slice(2));
     expect(last).toEqual(await scene.expectWritesKept());
   });
@@ -127,7 +134,7 @@ describe.each(NODES)('when only %s keeps its data', (survivor) => {
     const machines = lost.map((id) => sim.machine(id));
     const folders = await scene.interrupt(() =>
       machines.map((machine) => {
-        machine.crash(false);
+        machine.crash(/* powerLoss */ false);
         const folder = machine.disk.backup();
         sim.wipe(machine.id);
         return folder;
@@ -135,8 +142,9 @@ describe.each(NODES)('when only %s keeps its data', (survivor) => {
     );
     await untilAdvisedToTrust(sim, lost[0] as string);
     const results = await Promise.all(Object.values(READS).map((read) => resultOf(read(kv))));
+    // Every read fails: `resultOf` gives `done` for a success.
     expect(results).not.toContain('done');
-    for (const machine of machines) machine.crash(false);
+    for (const machine of machines) machine.crash(/* powerLoss */ false);
     for (const [at, { disk }] of machines.entries()) disk.restore(folders[at]);
     heal(sim);
     await scene.untilReplicasEqual();
@@ -169,7 +177,7 @@ describe.each(NODES)('when only %s keeps its data', (survivor) => {
   async function rescue(scene: Scene): Promise<void> {
     const { sim } = scene;
     await scene.interrupt(() => {
-      for (const id of NODES) sim.machine(id).crash(true);
+      for (const id of NODES) sim.machine(id).crash(/* powerLoss */ true);
     });
     sim.machine(survivor).start();
     await sim.until(() => sim.machine(survivor).node !== undefined);
@@ -212,6 +220,7 @@ describe.each(['n1 n2', 'n1 n3', 'n1 n2 n3'])('when the records are damaged on %
       await sim
         .node(id)
         .maintenance.recordRepair.acceptLoss(() => {}, new AbortController().signal);
+    // A replica abstains from quorums for a key while its record is damaged.
     await sim.until(() => !sim.world.isAbstaining());
     const values = await scene.untilReplicasEqual();
     if (intact !== undefined) expectSaved(scene, intact, values);
@@ -226,12 +235,14 @@ test.each(Object.entries(WRITES))(
     onNodes(
       'aaa',
       async (sim) => {
+        // Makes the kind `intents` really use intents, and not a stage.
         keepDistantKeyUnstaged();
-        await sim.change(adding('n4', 'a'));
+        await sim.change(adding('n4', /* zone */ 'a'));
         const [third = '', ...holders] = idsOf(
           sim.world.members.layout.replicasOf(PARTITION),
         ).sort();
         const kv = await sim.connect();
+        // The third replica refuses to store the key, and the decision of any transaction.
         refusals().writes.add(`${third} key`).add(`${third} decision`);
         await write(kv, ['key'], { value: 'new' });
         await sim.until(() => stagedOn(sim) === '');
@@ -240,7 +251,7 @@ test.each(Object.entries(WRITES))(
         // Both holders start on an empty disk first, and then on their own disk again.
         for (const isMounted of [false, true]) {
           for (const machine of holders.map((id) => sim.machine(id))) {
-            machine.crash(true);
+            machine.crash(/* powerLoss */ true);
             const empty = new SimDisk(createStream(1, machine.id), sim.world.shape.disk);
             machine.standIn = isMounted ? undefined : empty;
             machine.start();
@@ -248,6 +259,7 @@ test.each(Object.entries(WRITES))(
           await sim.sleep(10_000);
           expect(await resultOf(kv.get('key'))).toBe('NO_QUORUM');
         }
+        // Neither holder serves until the operator vouches for one folder with `--trust-folder`.
         restartTrusted(sim, holders[0] as string);
         await sim.until(() => holders.every((id) => sim.serves(id)));
         expect(await kv.get('key', { consistency: 'LINEARIZABLE' })).toBe('new');

@@ -1,4 +1,7 @@
 // The log events, metrics and commands by which recovery.md lets an operator follow a recovery.
+//
+// The nodes run in this process, on real data folders. `cluster.node()` is n1, and its `start`
+// restarts it if it is running. `untilPrinted` repeats a command until its output matches.
 
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -17,6 +20,7 @@ import { read, shell, untilPrinted, write } from '../advice/operator.js';
 const DATA = Object.fromEntries(Array.from({ length: 12 }, (_, i) => [`key/${i}`, `value ${i}`]));
 
 async function startWithData(size: number): Promise<InProcessCluster> {
+  // Without a grace period, nodes stop at once.
   const cluster = await InProcessCluster.start(size, { flags: { 'grace-ms': 0 } });
   await write(cluster, DATA);
   return cluster;
@@ -79,6 +83,7 @@ test('damaged records are counted, logged and explained, and so is the loss of e
 
 test('a node that cannot restart after damage says why it is waiting, and tries again', async () => {
   await using cluster = await startWithData(1);
+  // The cluster only supplies a real status for a fake node, which cannot start while `isFull`.
   const report = await cluster.node().status();
   let reportDamage: ((reason: string) => void) | undefined;
   let isFull = false;
@@ -106,6 +111,7 @@ test('verify --deep finds a damaged table under a running node, which corrects i
     join(cluster.folder, 'n1'),
     recordKey(Buffer.from('key/3')),
   );
+  // Changes one byte of the block on disk, which a node can correct.
   spoil(path, block);
   await shell(cluster, 'kvctl verify --deep');
   await eventually('it is corrected', () => loggedByN1(cluster, /^disk\.corrected$/).length > 0);

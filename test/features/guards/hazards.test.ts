@@ -3,6 +3,13 @@
 //
 // `onNodes` simulates the nodes n1, n2, ..., one for each zone letter, in virtual time. Most tests
 // send a compare-and-set through n1, whose own replica promises first.
+//
+// `around` wraps a method until the test ends. `withoutSettling` stops replicas from completing
+// abandoned rounds, `withoutStages` makes transactions use intents, and `withoutHedging` and
+// `withoutNextOutcomeQuery` stop the SDK from finishing a commit by another request. `sim.store`
+// writes a record directly to the given replicas, and `sim.wipe` restarts a node with an empty
+// disk. The network numbers its hosts from 0, so host 0 is n1. Sleeps of seconds let the nodes
+// connect, measure their distances or notice a fault.
 
 import { describe, expect, test } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
@@ -46,6 +53,10 @@ import {
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const IF_ABSENT = { level: 'LINEARIZABLE', expect: encodeExpectation({ kind: 'absent' }) } as const;
+/**
+ * The request with which a rebuild lists a replica's promises. The replica then refuses all earlier
+ * guards.
+ */
 const ALL_PROMISES = { partitions: allPartitions(), after: NO_BYTES, placementVersion: 1 };
 const ROUND_TRIP_MS = 80;
 
@@ -108,6 +119,7 @@ function valueOn(sim: ChangingCluster, id: string): string | undefined {
 function holdBack(isDelayed: (call: ApplyCall, id: string) => boolean): Map<string, ApplyCall> {
   const delayed = new Map<string, ApplyCall>();
   around(LocalReplica, 'apply', (apply, [call, slot], { nodeId }) => {
+    // A call without a deadline comes from `deliver`, and must pass.
     if (call.deadlineMs !== Infinity && isDelayed(call, nodeId)) delayed.set(nodeId, call);
     else apply(call, slot);
   });
@@ -154,9 +166,9 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
     },
     'with a member that is replaced': {
       async lose(sim) {
-        sim.machine('n1').crash(true);
+        sim.machine('n1').crash(/* powerLoss */ true);
         await sim.sleep(8_000);
-        await sim.change(replacing('n1', 'n4', 'n1'), 'n2');
+        await sim.change(replacing('n1', 'n4', /* dead */ 'n1'), /* via */ 'n2');
         return 'n4';
       },
       plant: () => around(PlacementGate, 'checkCall', () => undefined),
@@ -171,10 +183,13 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
   async function playLoss({ lose }: Loss): Promise<string | undefined> {
     let value: string | undefined;
     withoutSettling();
+    // n2 gets no other write either, so that only the guard can protect the put.
     const delayed = holdBack((call, id) => call.guard !== undefined || id === 'n2');
     await onNodes(
       'abc',
       async (sim) => {
+        // The time of the later put's version, which is just below the ballot of the guarded
+        // accept.
         const wallMs = sim.wallMs - 1;
         expect(await put(sim, 'n1', 'cas', IF_ABSENT)).toMatchObject({ outcome: 'unknown' });
         const guarded = delayed.get('n2');
@@ -245,6 +260,7 @@ async function isValueStored(meanwhile: (replica: LocalReplica, decision: ApplyC
   });
   await onNodes('abc', async (sim) => {
     const kv = await sim.connect();
+    // The commit times out, because its decision is held back.
     const commit = kv.transaction().put('key', 'new').commit({ timeoutMs: 15 });
     await expect(commit).rejects.toMatchObject({ outcome: 'unknown' });
     const [id = ''] = values.keys();
@@ -298,6 +314,7 @@ describe('the values of a transaction, sent before its decision is chosen,', () 
       setZonesApart(sim);
       withoutStages();
       around(Guards, 'check', (check, [call, guard, holds, find]) =>
+        // Hides the decision from every guard that depends on it.
         check(call, guard, holds, guard.decisionKey ? () => undefined : find),
       );
       const commit = () => kv.transaction().put('a', '1').put('b', '2').commit();
@@ -314,6 +331,7 @@ test('a coordinator whose replica is out of date falls back to an ordinary round
     let answer: NodeResponse | undefined;
     const cas = async () => (answer = await put(sim, 'n1', 'cas', IF_ABSENT));
     expect(await countRoundTrips(sim, cas)).toBe(3);
+    // `lost` means that the compare-and-set did not match.
     expect([answer?.result, valueOn(sim, 'n1')]).toEqual([RESULT_CODES.lost, 'missed']);
   }));
 
@@ -453,6 +471,7 @@ describe('the near replicas, which store a write last,', () => {
     ['in a cluster with one zone', 'aaa', 1_000, 10],
   ])('are not awaited %s', (_, zones, timeoutMs, boundMs) =>
     onNodes(zones, async (sim) => {
+      // The near replicas whose accepts never arrive.
       const heldBackOn = zones === 'aaabbb' ? ['n2', 'n3'] : ['n1'];
       const delayed = holdBack((call, id) => call.source === 'accept' && heldBackOn.includes(id));
       const { wallMs } = sim;
@@ -496,7 +515,7 @@ test('a transaction whose keys have different replicas takes three or four round
 test('a write succeeds on a replica of an earlier release while the disk of an upgraded one hangs', () =>
   onNodes('abc', async (sim) => {
     const old = sim.machine('n3');
-    old.crash(false);
+    old.crash(/* powerLoss */ false);
     old.knows = KNOWN_FEATURES.filter((feature) => feature !== GUARDED_ACCEPTS_FEATURE);
     old.start();
     sim.world.network.delay(0, 2, 20);
@@ -523,6 +542,7 @@ test("a retry gets the original result, even if its coordinator's replica has mi
     await sim.store(['n1'], 'key', 'on a minority');
     sim.world.network.delay(1, 0, 30);
     await sim.sleep(3_000);
+    // n1 misses the first attempt. Both attempts have the same `wallMs`, and so the same id.
     let isBehind = true;
     holdBack((_, id) => isBehind && id === 'n1');
     const first = await put(sim, 'n2', 'cas', { ...IF_ABSENT, wallMs });
@@ -534,8 +554,10 @@ test("a retry gets the original result, even if its coordinator's replica has mi
 
 test('a replica does not count its copy of a decision whose partition it does not hold yet', () =>
   onNodes('abc', async (sim) => {
+    // The joining node n4 gets a copy of the decision, but never finishes copying its partition. It
+    // must refuse a value that this decision guards, although it accepts the value without a guard.
     const decisionKey = Buffer.from('decision');
-    const arriving = partitionOf(hashKey(decisionKey, false));
+    const arriving = partitionOf(hashKey(decisionKey, /* keyGroups */ false));
     around(
       PartitionTransfer,
       'isFilled',
@@ -569,9 +591,11 @@ test('a near replica other than the coordinator gets its lost promise back in a 
     const delayed = holdBack(({ guard }) => guard !== undefined);
     await put(sim, 'n1', 'cas', IF_ABSENT);
     expect([...delayed.keys()].sort()).toEqual(['n4', 'n5', 'n6']);
-    const promiseOn = (id: string) => sim.node(id).replica.promises.of(KEY, hashKey(KEY, false));
+    const promiseOn = (id: string) =>
+      sim.node(id).replica.promises.of(KEY, hashKey(KEY, /* keyGroups */ false));
     sim.wipe('n2');
     await sim.until(() => sim.serves('n2'));
+    // The fallback makes the test fail if neither node has a promise.
     expect(promiseOn('n2')).toEqual(promiseOn('n1') ?? 'a promise');
   }));
 
@@ -585,9 +609,10 @@ test('a replica whose disk hangs lists its promises, unless it is writing a guar
 
 test('a lock that expired before all nodes restarted is taken at the first attempt', () =>
   onNodes('aaa', async (sim) => {
+    // Writes the record of a lock whose holder never renews it.
     await put(sim, 'n1', JSON.stringify({ holder: 'dead', ttlMs: 10_000 }), IF_ABSENT);
     await sim.sleep(100);
-    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(/* powerLoss */ false);
     for (const id of ['n1', 'n2', 'n3']) sim.machine(id).start();
     await sim.sleep(15_000);
     const kv = await sim.connect();

@@ -1,5 +1,10 @@
 // Explores the model of guarded accepts (model.ts), with all its conditions and then without each
 // one.
+//
+// The model has three replicas of one key, one plain write, and two proposers. `explore` visits
+// every order of their messages, and returns the number of states and the first violation. More
+// than 100 states show that it really explored. The initial state 'no decision' models a
+// transaction's commit, in which the key holds the decision.
 
 import { describe, expect, test } from 'vitest';
 import type { Omitted } from './model-replica.js';

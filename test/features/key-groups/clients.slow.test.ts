@@ -1,3 +1,5 @@
+// Key groups on real node processes. All keys are in the group `{42}`, and `kv.preferenceOf` lists
+// the replicas of a key.
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test, vi } from 'vitest';
@@ -31,9 +33,15 @@ test('HTTP and gRPC clients can use a key group while the cell that does not sto
   await eventually('the watch has the sum', () => watch.events.some(({ value }) => value === '6'));
   expect((await gateway.call(`GET /v1/keys?prefix=${group}`)).text).toContain('{42}visits');
 
+  // A plain gRPC watch of the group finds the counter too.
   const { endpoint } = cluster.node(replicas[0]);
   const caller = new UnaryCaller({ ...systemPorts, endpoint }, TIMEOUT_MS);
-  const page = call(caller, KV_SERVICE.changes, { prefix: Buffer.from('{42}') }, 'none');
+  const page = call(
+    caller,
+    KV_SERVICE.changes,
+    { prefix: Buffer.from('{42}') },
+    /* outcome of a failure */ 'none',
+  );
   expect((await page.finally(() => caller.close())).changes).toHaveLength(1);
 });
 

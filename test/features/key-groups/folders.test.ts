@@ -28,8 +28,9 @@ const KEY = KEYS[30] as Buffer;
 let folder = '';
 beforeEach(() => void (folder = tempFolder()));
 
+/** Opens the folder as a node with or without `--key-groups` would. */
 function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
-  const clusterId = computeClusterId('test', [], 1, keyGroups);
+  const clusterId = computeClusterId('test', [], /* replication */ 1, keyGroups);
   return openOrReplaceFolder(createLevelStoreOpener(folder), {
     ...systemPorts,
     knows: KNOWN_FEATURES,
@@ -44,13 +45,13 @@ function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
 }
 
 test('a release without key groups refuses a folder that has them, even if it is still empty', async () => {
-  await (await open(true)).store.close();
+  await (await open(/* keyGroups */ true)).store.close();
   const knows = KNOWN_FEATURES.filter((name) => name !== KEY_GROUPS_FEATURE);
-  await expect(open(true, { knows })).rejects.toThrow('does not know (key-groups)');
+  await expect(open(/* keyGroups */ true, { knows })).rejects.toThrow('does not know (key-groups)');
 });
 
 test('a folder without key groups requires no feature from the release that opens it', async () => {
-  const { store, features } = await open(false);
+  const { store, features } = await open(/* keyGroups */ false);
   await store.close();
   expect(features.needs).toEqual([]);
 });
@@ -79,14 +80,15 @@ describe.each([
     });
 
     test.each([
+      // Each row: the case, the store key whose block is destroyed, and `trustFolder`.
       ['while it is intact', undefined, false],
       ['with a damaged block of records', recordKey(KEY), false],
       ['with a damaged block of the index', entryOf(KEY), false],
       ['with a damaged identity record', IDENTITY_KEY, false],
       ['with a damaged identity record, under --trust-folder', IDENTITY_KEY, true],
-    ])('%s', async (_, lost, trustFolder) => {
-      if (lost !== undefined) {
-        const { path, block } = await newestBlockOf(folder, lost);
+    ])('%s', async (_, damagedKey, trustFolder) => {
+      if (damagedKey !== undefined) {
+        const { path, block } = await newestBlockOf(folder, damagedKey);
         spoil(path, block, block.length);
       }
       await expect(open(!keyGroups, { trustFolder })).rejects.toMatchObject({
@@ -95,7 +97,7 @@ describe.each([
       });
       // The block with the identity spans the whole key range, so after its loss the folder opens
       // only with `trustFolder`.
-      const { store } = await open(keyGroups, { trustFolder: lost === IDENTITY_KEY });
+      const { store } = await open(keyGroups, { trustFolder: damagedKey === IDENTITY_KEY });
       const found = await store.getMany([...KEYS.map(recordKey), ...KEYS.map(entryOf)]);
       await store.close();
       expect(found).not.toContain(undefined);

@@ -1,5 +1,8 @@
 // A pattern, such as a queue or a stream, stores many keys. If its name or namespace has a key
 // group, all those keys must belong to that group, so that only the group's replicas are needed.
+//
+// `withTwoCells` simulates six nodes. `replicas` are the three that store the group `42`, `others`
+// are the rest, and `calledNodes` collects the nodes to which `kv` has sent a request.
 
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
@@ -112,6 +115,7 @@ const PATTERNS: Record<string, (kv: Kv<string>, name: string, sim: SimCluster) =
       await promisify(Reflect.get(sessions, 'set') as Function)(id, { cookie: {} });
     }
     await keyv.clear();
+    // Keyv has cleared its own keys. Those of the other two adapters remain.
     expect(await kv.count(options.prefix)).toBe(2 * COUNT);
   },
 };
@@ -125,6 +129,7 @@ function listStoredKeys(sim: SimCluster, ids: readonly string[]): Buffer[] {
 const groupOf = (key: Buffer): string => Buffer.from(findGroup(key) ?? []).toString();
 
 test.each([
+  // Each row: what has the group, the namespace, and the pattern's name. The first braces count.
   ['name', 'app/', 'a{42}b'],
   ['namespace', '{42}/', '{7}'],
 ])('every pattern stays in the group that its %s specifies', (_, namespace, name) =>
@@ -144,7 +149,8 @@ test.each([
 
 test('every pattern works with only a majority of the replicas of its group', () =>
   withTwoCells(async ({ sim, kv, replicas, others }) => {
-    for (const id of [...others, ...replicas.slice(0, 1)]) sim.machine(id).crash(false);
+    for (const id of [...others, ...replicas.slice(0, 1)])
+      sim.machine(id).crash(/* powerLoss */ false);
     for (const run of Object.values(PATTERNS)) await run(kv, '{42}', sim);
     // The unclosed brace also matches other groups, such as `{420}`, whose replicas are down.
     await expect(kv.count('keys/{42', { timeoutMs: 200 })).rejects.toMatchObject({
@@ -162,9 +168,10 @@ test('a pattern without a key group finds all its keys, whatever braces their id
 test('a key can close the brace that its namespace opened, and the id of a saga run can name a group', () =>
   withTwoCells(async ({ sim, kv, others }) => {
     const users = kv.namespace('user/{');
+    // These keys are in the groups 420, 421 and so on, so the count needs both cells.
     await users.putMany(Array.from({ length: 20 }, (_, i) => [`42${i}}/cart`, '']));
     expect(await users.count('42')).toBe(20);
-    for (const id of others) sim.machine(id).crash(false);
+    for (const id of others) sim.machine(id).crash(/* powerLoss */ false);
     await users.put('42}/cart', '');
     expect(await users.count('42}')).toBe(1);
     const saga = kv.saga('buy', [{ name: 'pay', run: () => 1 }]);

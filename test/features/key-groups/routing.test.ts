@@ -1,3 +1,5 @@
+// Which nodes the SDK chooses as coordinators, on a fake cluster. `cluster.route` lists the nodes
+// that were called for single keys, and `kv.preferenceOf` lists a key's replicas in order.
 import { expect, test } from 'vitest';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { FakeCluster } from '../../unit/client/fake-cluster.js';
@@ -7,7 +9,13 @@ const KEYS = Array.from({ length: 30 }, (_, i) => `{hot}/${i}`);
 
 test('on three nodes, the gets and scans of a key group use every node, but its locks only the first replica', async () => {
   const cluster = new FakeCluster(3);
-  const clusterId = computeClusterId('test', cluster.members, 3, /* keyGroups */ true);
+  // The SDK learns from the cluster id whether the cluster has key groups.
+  const clusterId = computeClusterId(
+    'test',
+    cluster.members,
+    /* replication */ 3,
+    /* keyGroups */ true,
+  );
   for (const { id } of cluster.members) cluster.node(id).clusterId = clusterId;
   const kv = await cluster.connect();
   const callAll = (call: (key: string) => Promise<unknown>) =>

@@ -1,5 +1,7 @@
 // All nodes of a cluster must agree on `--key-groups`. These tests start one node with the wrong
 // setting, and check that it does no damage and says how to fix it.
+//
+// `kvctlTranscript` returns the exit code and the output of a command, so `0: ` means success.
 
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -41,6 +43,7 @@ async function loseDisk(cluster: ProcessCluster, node: NodeProcess): Promise<voi
 }
 
 describe.each([
+  // Each row: the cluster's setting and the wrong setting in words, and the former as a flag.
   ['with', 'without', true],
   ['without', 'with', false],
 ])('in a cluster %s key groups, a node that is started %s them', (right, wrong, keyGroups) => {
@@ -68,6 +71,7 @@ describe.each([
     await n3.stop();
     launchWith(n3, keyGroups);
     await n3.ended();
+    // The wrong start has created a folder with the wrong setting, which n3 now refuses.
     expect(n3.log).toContain('give it a new data folder');
     await loseDisk(cluster, n3);
     await cluster.restart([n3]);
@@ -75,6 +79,7 @@ describe.each([
   });
 
   test.each([
+    // Each row: the case, and the replication factor.
     ['if it has seeds', '3'],
     ['if no peer holds its keys', '1'],
   ])('creates no store after it has lost its disk, %s', async (_, replication) => {
@@ -85,6 +90,7 @@ describe.each([
     launchWith(n3, !keyGroups);
     expect(await n3.ended()).not.toBe(0);
     expect(n3.log).toContain(`Start this node ${right} --key-groups`);
+    // Every LevelDB store has a file named CURRENT.
     expect(existsSync(join(cluster.folder, 'n3', 'CURRENT'))).toBe(false);
     launchWith(n3, keyGroups);
     await cluster.ready();

@@ -1,3 +1,6 @@
+// Watches of key groups on simulated clusters. `withTwoCells` runs six nodes: `replicas` are the
+// three that store the group `42`, and `others` are the rest. A `WatchRecorder` collects the
+// changes of a watch, also as `lines` of the form `key=value` or `reset`.
 import { expect, test } from 'vitest';
 import { createClientThrough } from '../../../src/client/connect-through.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -27,15 +30,16 @@ function replay({ changes }: WatchRecorder<string>): Map<string, string> {
 
 test('watches of a key group start, fail over and resume while the other cell is down', () =>
   withTwoCells(async ({ sim, kv, others }) => {
-    for (const id of others) sim.machine(id).crash(false);
+    for (const id of others) sim.machine(id).crash(/* powerLoss */ false);
     await kv.put('{42}a', '1', { consistency: 'ALL' });
     // These watches begin before their client knows that the cluster has key groups.
     const early = await startClient(
       sim,
       'early',
-      undefined,
-      undefined,
-      undefined,
+      /* send */ undefined,
+      /* host */ undefined,
+      /* timeOf */ undefined,
+      // Returns the client before it has connected.
       createClientThrough,
     );
     const ranges = [{ prefix: '{42}' }, { key: '{42}a' }, { gte: '{42}a', lt: '{42}b' }];
@@ -43,8 +47,9 @@ test('watches of a key group start, fail over and resume while the other cell is
     // Wait for anti-entropy, after which a resume token is valid on the other replicas too.
     await sim.sleep(4_000);
     const tokens = watches.map(({ changes }) => changes.at(-1)?.token);
+    // Crashes the node that serves the watches.
     await sim.until(() => sim.feeders.length > 0);
-    sim.feeders[0]?.crash(false);
+    sim.feeders[0]?.crash(/* powerLoss */ false);
     await kv.put('{42}a', '2');
     const resumed = ranges.map(
       (range, i) => new WatchRecorder(kv.watch({ ...range, from: tokens[i] })),
@@ -57,6 +62,7 @@ test('watches of a key group start, fail over and resume while the other cell is
 test('the watches of many connections spread over the members of a cell', () =>
   withTwoCells(async ({ sim, replicas }) => {
     const watches = [];
+    // Enough connections that each of the three replicas gets at least one.
     while (watches.length < 12)
       watches.push(new WatchRecorder((await sim.connect()).watch({ prefix: '{42}' })));
     await catchUp(sim, watches);
@@ -142,6 +148,7 @@ test('a client that computes no partitions can watch a group on any of its repli
     const oneEntry = { entries: { length: 1 } };
     await kv.put('{42}/a', '', { consistency: 'ALL' });
     for (const id of replicas) expect(await poll(id)).toMatchObject(oneEntry);
+    // A node of the other cell refuses, unless the request is limited to its own partitions.
     expect(await poll(others[0])).toMatchObject({ code: 'INVALID_ARGUMENT' });
     const elsewhere = { partitions: await askForPartitions(others[0]) };
     expect(await poll(others[0], elsewhere)).toMatchObject({ entries: [] });

@@ -1,3 +1,6 @@
+// A purge deletes the partitions that a node no longer holds. `PARTITION` is that of the key `key`,
+// and `sim.has` tells whether a node's disk has that key. `takeFailedAssertions` returns the
+// messages of the product's own assertions that have failed.
 import { expect, test, vi } from 'vitest';
 import { takeFailedAssertions } from '../../support/assertions.js';
 import { PARTITION, replicating, withChangingCluster } from './changing-cluster.js';
@@ -13,7 +16,7 @@ test('with a planted defect, a purge of partitions fails an assertion, and delet
       return transfer.purge(signal);
     });
     // Any membership change triggers a purge. With three nodes, this one moves no data.
-    await sim.change(replicating(4));
+    await sim.change(replicating(/* factor */ 4));
     expect(takeFailedAssertions()).toEqual([
       'a partition would be deleted while others rely on it',
     ]);

@@ -1,5 +1,9 @@
 // How membership changes form and keep cells, and what kvctl says about them. No cluster runs here.
 // Zones are written as one letter per node: 'aab' means n1 and n2 in zone a, and n3 in zone b.
+//
+// Cells are *whole* if the members of each cell hold exactly the same partitions. `addingCells` is
+// `kvctl cluster add --cells`, with each node as `ID` or `ID/ZONE`. `replicating` changes the
+// replication factor.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -89,6 +93,7 @@ describe('forming cells', () => {
   });
 
   test.each([
+    // n5 is named twice, and counts once.
     ['take 3, 6, 9, ... new nodes, not 2', withoutCells('aaa'), addingCells('n4 n5 n5')],
     [
       'take 1, 4, 7, ... new nodes, not 3',
@@ -100,7 +105,7 @@ describe('forming cells', () => {
     ['no cell includes n7', afterChanges(TWO_CELLS, adding('n7')), addingCells('n8 n9')],
     ['the replication factor is 1', withoutCells('a', 1), addingCells('n2')],
     ['n4 is not in a cell', withoutCells('aaaa'), removingCell('n4')],
-    ['too few replicas are left', TWO_CELLS, removingCell('n4', 'n4', 'n5')],
+    ['too few replicas are left', TWO_CELLS, removingCell('n4', /* dead */ 'n4', 'n5')],
   ])('a change is refused with "%s"', (reason, roster, change) => {
     expect(() => afterChanges(roster, change)).toThrow(reason);
   });
@@ -130,6 +135,7 @@ describe('the preview of a change', () => {
   });
 
   test.each([
+    // Each row: a part of the warning, the change, and the changes that the warning advises.
     ['n1 would hold 256 of 256', removing('n6'), [addingCells('n7/a')]],
     ['No cell includes n7', adding('n7', 'a'), [removing('n7')]],
     ['not spread evenly over the zones', moving('n1', 'b'), [moving('n4', 'b')]],
@@ -186,7 +192,7 @@ test('any sequence of changes keeps the cells whole, or warns first', () => {
   const first = fc.constantFrom(withoutCells('abc'), TWO_CELLS, inCells('abcabcabc'));
   fc.assert(
     fc.property(first, fc.array(anyChange, { minLength: 6 }), (roster, changes) => {
-      changes.reduce(expectLawfulChange, roster);
+      changes.reduce(expectWholeOrWarned, roster);
     }),
     { seed: 1, numRuns: 60 },
   );
@@ -196,7 +202,7 @@ test('any sequence of changes keeps the cells whole, or warns first', () => {
  * Applies a change, and checks that it gets a warning exactly if it leaves uneven cells. Returns
  * the new membership, or the old one if the change is refused.
  */
-function expectLawfulChange(from: Roster, change: MemberChange): Roster {
+function expectWholeOrWarned(from: Roster, change: MemberChange): Roster {
   // A node rejects an unknown member before it plans.
   if ('id' in change && !idsOf(from.members).includes(change.id)) return from;
   let to: Roster;

@@ -1,5 +1,9 @@
 // Membership changes and failures in a simulated cluster with cells. In `removing` and
 // `removingCell`, the ids after the first are nodes that the operator declares dead.
+//
+// `sim.begin` starts a change, and `sim.change` also waits for its end. `addingCells` takes nodes
+// as `ID/ZONE`, `removingCell` removes the whole cell of a node, and `replicating` sets the
+// replication factor. `sim.wipe` restarts a node with an empty disk.
 
 import { expect, test } from 'vitest';
 import { hasWholeCells } from '../../../src/core/cluster/cells.js';
@@ -37,10 +41,11 @@ async function readKeys(sim: ChangingCluster): Promise<string[]> {
 
 /** Cuts the power of these nodes, and gives the others time to notice. */
 async function crash(sim: ChangingCluster, ...ids: string[]): Promise<void> {
-  for (const id of ids) sim.machine(id).crash(true);
+  for (const id of ids) sim.machine(id).crash(/* powerLoss */ true);
   await sim.sleep(3_000);
 }
 
+/** Whether the members of each cell hold exactly the same partitions. */
 const isWhole = (sim: ChangingCluster) => hasWholeCells(sim.world.members.layout.placement);
 const recordsOn = (sim: ChangingCluster, id: string) => sim.node(id).replica.trees.totals().records;
 
@@ -57,6 +62,7 @@ test('no request fails while a second cell joins, and the first one leaves', () 
       }
     });
     await sim.change(SECOND_CELL);
+    // Repeating a finished change starts nothing.
     expect((await sim.begin(SECOND_CELL)).change).toBe('');
     await sim.change(removingCell('n2'));
     done.abort();
@@ -68,6 +74,7 @@ test('the removal of a cell waits for a dead member, until it is aborted or the 
   withTwoCells(async (sim) => {
     await crash(sim, 'n5');
     const begun = await sim.begin(removingCell('n4'));
+    // n6 is in the same cell, so this request names the change that is already in progress.
     expect(await sim.begin(removingCell('n6'))).toEqual(begun);
     await sim.change({ kind: 'abort', absent: [] });
     expect(isWhole(sim)).toBe(true);
@@ -91,6 +98,7 @@ test('a cell that lost a dead member is filled again, and a replacement keeps it
     await sim.change(addingCells('n7/b'));
     sim.wipe('n5');
     await sim.sleep(5_000);
+    // n5 has returned as an empty spare node.
     await sim.change(replacing('n2', 'n5'));
     expect(isWhole(sim)).toBe(true);
     expect(await readKeys(sim)).toEqual(KEYS);
@@ -165,7 +173,7 @@ test('a cell that restarts from old copies of its folders learns of its loss bef
 
 test('a new cell is checked with the zones that its nodes report', () =>
   withChangingCluster({ zones: ['a', 'a', 'a'], spares: 3 }, async (sim) => {
-    // The change names no zones. Each node reports the zone in its identity file (`certified`).
+    // The change names no zones. Each node reports the zone in its identity file (mocked here).
     for (const id of ['n4', 'n5', 'n6'])
       Object.assign(sim.node(id).reconfiguration.ports, { certifiedMember: { id, zone: 'a' } });
     await sim.change(addingCells('n4 n5 n6'));

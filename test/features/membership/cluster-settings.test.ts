@@ -25,7 +25,7 @@ test('a certificate for a new node does not change the initial member list', asy
   const ca = join(folder, 'ca');
   const first = [{ id: 'n1', address: 'localhost:1', zone: 'a' }];
   await CaFolder.init(ca, 'test', first);
-  await CaFolder.open(ca).add('n2', 'node', undefined, {
+  await CaFolder.open(ca).add('n2', 'node', /* validForMs */ undefined, {
     id: 'n2',
     address: 'localhost:2',
     zone: 'a',
@@ -65,6 +65,7 @@ test('a member list that cannot form cells stops only a node that relies on it',
   await expect(findClusterSettings(flags, silentLog)).rejects.toThrow(
     '3, 6, 9, ... new nodes, not 5',
   );
+  // With settings in its data folder, the node does not rely on the list, and ignores `--cells`.
   const saved = { cluster: 'quorate', clusterId: 'id', members: flags.members, replication: 3 };
   saveClusterSettings(flags.data, saved, silentLog);
   expect(await findClusterSettings(flags, silentLog)).toEqual(saved);
@@ -79,7 +80,7 @@ test.each([
 ])('--cells $effect the cluster id of $length nodes', ({ length, distinctIds }) => {
   const members = Array.from({ length }, (_, n) => `n${n}=127.0.0.1:${n + 1}`).join();
   const ids = [true, false].map((cells) =>
-    computeClusterId('test', configOf({ node: 'n1', members, cells }).members, 3),
+    computeClusterId('test', configOf({ node: 'n1', members, cells }).members, /* replication */ 3),
   );
   expect(new Set(ids).size).toBe(distinctIds);
 });
@@ -103,6 +104,7 @@ test.each([
       await expect(findSecond({ cells: !cells })).rejects.toThrow(`n1 runs ${setting}, unlike`);
       expect((await findSecond({ cells })).members).toEqual(configOf(first).members);
     }
+    // The block has stopped n1. Its own data folder now contradicts the flag.
     await expect(startNode({ ...first, cells: !cells })).rejects.toThrow(`was created ${setting}`);
   },
 );

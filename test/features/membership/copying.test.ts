@@ -1,5 +1,9 @@
 // How a joining node gets its data before the switch ("copying ahead"). In each test, n2 joins the
 // single node n1. It copies in passes: the first scans n1, and later passes fetch what has changed.
+//
+// The switch is the phase in which requests start to go to n2. `copyAhead` runs one pass, and
+// returns undefined, or the reason why it is blocked. `list.next` is set only while a change is
+// planned and has not switched yet. `sim.has` tells whether a node's disk has the key `key`.
 
 import { expect, test, vi } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -42,6 +46,7 @@ test('copying ahead pauses between pages only while its source is serving client
     expect(gapMs()).toBeGreaterThan(5 * PAGE_MS);
     await sim.sleep(2_500);
     expect(gapMs()).toBeLessThan(2 * PAGE_MS);
+    // The copy is still running, so the gaps were measured during it.
     expect(sim.list.next).toBeDefined();
   }));
 
@@ -77,6 +82,7 @@ async function joinUntilFirstPass(sim: ChangingCluster): Promise<void> {
   await sim.until(() => isCopied);
 }
 
+/** The record of the key `key` on a node's disk. */
 const heldBy = (sim: ChangingCluster, id: string) => sim.machine(id).disk.holds(recordKey(KEY));
 
 test('new writes are forwarded to a joining node, so that little is left to copy at the switch', () =>
@@ -100,6 +106,7 @@ test('a joining node offers its partitions to watches only once it has copied th
     expect(countServed('n2')).toBe(PARTITIONS);
   }));
 
+// Unlike in the test of forwarding above, the key does not exist yet during the first pass.
 test('a joining node ignores a forwarded write for a partition of which it has copied nothing yet', () =>
   withChangingCluster({ zones: ['a'], spares: 1 }, async (sim) => {
     const kv = await sim.connect();
@@ -117,10 +124,11 @@ test('writes that are forwarded to a silent joining node use at most a quarter o
     apply.mockReturnValue();
     const committed: GroupKeyState = {
       key: KEY,
-      keyHash: hashKey(KEY, false),
+      keyHash: hashKey(KEY, /* keyGroups */ false),
       next: undefined,
       stored: undefined,
       failure: undefined,
+      // An arbitrary record.
       winner: new Uint8Array(50),
     };
     // Report enough committed writes to fill the whole channel.

@@ -1,4 +1,8 @@
 // Membership changes and rebuilds in a simulated cluster in which the record of `KEY` is damaged.
+//
+// `sim.damage` flips a bit of the record and lets the replica notice, whereas `disk.flipBit` goes
+// unnoticed until the record is read. `sim.has` tells whether a node's disk has the record.
+// `sim.begin` starts a change, and `sim.change` also waits for its end.
 
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -19,9 +23,10 @@ const isOfKey = (storeKey: Uint8Array) => Buffer.compare(storeKey, recordKey(KEY
 // At the switch, n1 promises a ballot for the key, and the record on n2 is damaged. A change must
 // settle that promise by a round, but in each case the round needs n2 for its majority.
 test.each([
+  // Each row: the case, the zone of each node, the change, and the node with the damage.
   ['three replicas become two', 'abc', removing('n3'), 'n2'],
   ['one of two replicas is replaced', 'ab', replacing('n2', 'n3'), 'n2'],
-  ['two replicas become three', 'ab', adding('n3', 'b'), 'n2'],
+  ['two replicas become three', 'ab', adding('n3', /* zone */ 'b'), 'n2'],
 ])(
   'a change in which %s ends although a key with an open promise is damaged',
   (_, zones, change, damaged) =>
@@ -31,14 +36,18 @@ test.each([
       const { memberList } = sim.node(damaged).replica;
       const learn = memberList.learn.bind(memberList);
       memberList.learn = (later) => {
+        // Only a switched member list has `before`.
         if (later.before === undefined) return learn(later);
         memberList.learn = learn;
         sim.damage(damaged, 'key');
         const ballot = { wallMs: sim.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
-        sim.node('n1').replica.promises.raise(KEY, hashKey(KEY, false), encodeVersion(ballot));
+        sim
+          .node('n1')
+          .replica.promises.raise(KEY, hashKey(KEY, /* keyGroups */ false), encodeVersion(ballot));
         return learn(later);
       };
       await sim.change(change);
+      // A replica abstains from quorums for a key until its damaged record is repaired.
       await sim.until(() => !sim.world.isAbstaining());
       expect(await kv.get('key', { consistency: 'LINEARIZABLE' })).toBe('value');
     }),
@@ -90,23 +99,23 @@ describe('a replica that a change leaves as the only one', () => {
 async function acceptLoss(sim: ChangingCluster, waiting: string): Promise<boolean[]> {
   await sim.sleep(10_000);
   expect(sim.node(waiting).reconfiguration.report().waitReason).toContain('--accept-loss');
-  const copies: boolean[] = [];
+  const wereReplaced: boolean[] = [];
   await sim
     .node('n1')
     .maintenance.recordRepair.acceptLoss(
-      ({ copied }) => copies.push(copied),
+      ({ copied }) => wereReplaced.push(copied),
       new AbortController().signal,
     );
-  return copies;
+  return wereReplaced;
 }
 
 describe('damage that cannot be repaired', () => {
   test('holds up the replacement of a dead node until its loss is accepted', () =>
     withChangingCluster({ spares: 1, antiEntropyMs: 500 }, async (sim) => {
       await sim.store(['n1', 'n2', 'n3'], 'key', 'value');
-      sim.machine('n3').crash(true);
+      sim.machine('n3').crash(/* powerLoss */ true);
       sim.damage('n1', 'key');
-      await sim.begin(replacing('n3', 'n4', 'n3'));
+      await sim.begin(replacing('n3', 'n4', /* dead */ 'n3'));
       expect(await acceptLoss(sim, 'n1')).toEqual([true]);
       await sim.untilChangeEnds();
       expect(sim.has('n4')).toBe(true);

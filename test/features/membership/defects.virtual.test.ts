@@ -1,5 +1,8 @@
 // changes.test.ts shows that the scene of each rule in rules.ts passes. This file shows that the
 // scene really tests its rule: it must fail once a defect that breaks the rule is planted.
+//
+// A *rule* is a safety property of membership changes. It has the settings of a simulated cluster,
+// a *scene* (a test body that asserts the property), and named defects that patch the nodes.
 
 import { expect, test } from 'vitest';
 import { letDefectPassAssertions } from '../../support/assertions.js';

@@ -27,7 +27,7 @@ test('a distant joining node copies from all sources in parallel, and splits one
   withChangingCluster({ spares: 1 }, async (sim) => {
     const sources = ['n1', 'n2', 'n3'];
     const roundTripMs = 120;
-    // A budget for the whole change, which takes about 34, to catch added round trips.
+    // A budget for the whole change, which takes about 34 round trips. It catches added ones.
     const maxRoundTrips = 38;
     const kv = await sim.connect();
     await kv.putMany(Array.from({ length: 300 }, (_, i) => [`k${i}`, ''] as const));
@@ -42,7 +42,7 @@ test('a distant joining node copies from all sources in parallel, and splits one
       };
     }
     const startMs = sim.wallMs;
-    await sim.change(adding('n4', 'd'));
+    await sim.change(adding('n4', /* zone */ 'd'));
 
     // Requests that arrive within half a round trip cannot have waited for each other's responses.
     const parallel = pages.filter(({ atMs }) => atMs < (pages[0]?.atMs ?? 0) + roundTripMs / 2);
@@ -58,8 +58,9 @@ test('the report of a distant node is collected although the node was declared d
   withChangingCluster({ zones: ['a', 'b', 'c', 'd'], spares: 0 }, async (sim) => {
     // A node that was declared dead gets 200 ms plus two round trips to respond. This round trip
     // alone is longer than the 200 ms.
-    using _ = moveFarAway(sim, 'n3', 300);
-    await sim.switchTo(removing('n4', 'n3'));
+    using _ = moveFarAway(sim, 'n3', /* roundTripMs */ 300);
+    // Holds the change after its switch, while n1 collects each member's report of its progress.
+    await sim.switchTo(removing('n4', /* dead */ 'n3'));
     await sim.sleep(3_000);
     const { exchange, ports } = sim.node('n1').reconfiguration;
     const { layout } = ports.replica.memberList;

@@ -1,3 +1,6 @@
+// What an operator sees during and after rescues and removals, in a simulated cluster. `sim.begin`
+// starts a change, and `sim.change` also waits for its end. `sim.has` tells whether a node's disk
+// has the key `key`, and `sim.wipe` restarts a node with an empty disk.
 import { expect, test } from 'vitest';
 import { EVERY_PARTITION } from '../../../src/core/members/member-list.js';
 import { findMembershipProblem } from '../../../src/node/status.js';
@@ -13,11 +16,13 @@ import {
 const FIVE = { zones: ['a', 'a', 'a', 'a', 'a'] };
 const RESCUE = { kind: 'rescue', lost: ['n3', 'n4', 'n5'], absent: [] } as const;
 
+/** Cuts the power of the nodes, and gives the others time to notice. */
 async function crash(sim: ChangingCluster, ids: readonly string[]): Promise<void> {
-  for (const id of ids) sim.machine(id).crash(true);
+  for (const id of ids) sim.machine(id).crash(/* powerLoss */ true);
   await sim.sleep(3_000);
 }
 
+/** Starts the nodes, and gives them ample time to find out whether they are still members. */
 async function start(sim: ChangingCluster, ids: readonly string[]): Promise<void> {
   for (const id of ids) sim.machine(id).start();
   await sim.sleep(35_000);
@@ -37,7 +42,7 @@ test('nodes that a rescue has given up stay out, also if they restart among them
         state: 'removed',
         reason: expect.stringMatching(/rescue.*empty its folder/),
       });
-      expect(await sim.write(id, 1)).toMatchObject({ kind: 'refused' });
+      expect(await sim.write(id, /* list version */ 1)).toMatchObject({ kind: 'refused' });
     }
     expect(RESCUE.lost.filter((id) => sim.has(id))).toEqual(holders);
   }));
@@ -61,13 +66,14 @@ test('a removed node stays out when it restarts alone', () =>
     await crash(sim, ['n1', 'n2', 'n3']);
     await start(sim, ['n3']);
     expect(findMembershipProblem(sim.node('n3'))?.reason).toContain('Stop it');
-    expect(await sim.write('n3', 1)).toMatchObject({ kind: 'refused' });
+    expect(await sim.write('n3', /* list version */ 1)).toMatchObject({ kind: 'refused' });
   }));
 
 test('a rescue names the partitions of which no copy is left', () =>
   withChangingCluster(FIVE, async (sim) => {
     await crash(sim, RESCUE.lost);
     const { layout } = sim.world.members;
+    // The partitions whose replicas are all among the lost nodes n3 to n5.
     const gone = EVERY_PARTITION.filter((at) => layout.replicasOf(at).every(({ id }) => id > 'n2'));
     expect(gone).not.toEqual([]);
     expect((await sim.begin(RESCUE)).withoutCopy).toEqual(gone);
@@ -77,8 +83,9 @@ test('a replacement or a rescue that is over can be repeated, and changes nothin
   withChangingCluster({}, async (sim) => {
     const rescue = { kind: 'rescue', lost: ['n2', 'n4'], absent: [] } as const;
     await crash(sim, ['n3']);
-    await sim.change(replacing('n3', 'n4', 'n3'));
-    expect((await sim.begin(replacing('n3', 'n4', 'n3'))).change).toBe('');
+    await sim.change(replacing('n3', 'n4', /* dead */ 'n3'));
+    // An empty description means that no change has started.
+    expect((await sim.begin(replacing('n3', 'n4', /* dead */ 'n3'))).change).toBe('');
     await expect(sim.begin(replacing('n9', 'n2'))).rejects.toThrow('not one of the members');
     await crash(sim, rescue.lost);
     await sim.change(rescue);
@@ -88,7 +95,9 @@ test('a replacement or a rescue that is over can be repeated, and changes nothin
 test('a node that answers cannot be declared dead or absent', () =>
   withChangingCluster({}, async (sim) => {
     const request = (...absent: string[]) =>
-      sim.node('n1').members.request(replacing('n3', 'n4', ...absent), sim.deadlineOn('n1'));
+      sim
+        .node('n1')
+        .members.request(replacing('n3', 'n4', /* dead */ ...absent), sim.deadlineOn('n1'));
     for (const id of ['n1', 'n2', 'n3'])
       await expect(request(id)).rejects.toThrow(`${id} is not down`);
     expect(sim.list.version).toBe(1);
@@ -96,7 +105,7 @@ test('a node that answers cannot be declared dead or absent', () =>
     expect((await request('n3')).change).toContain('n3 leaves');
   }));
 
-test('explain says of a replica that is being rebuilt that it is', () =>
+test('explain tells a replica that is being rebuilt from one that is down', () =>
   withChangingCluster({}, async (sim) => {
     await crash(sim, ['n2']);
     sim.wipe('n3');

@@ -1,3 +1,9 @@
+// The pure functions that plan a membership change and judge its progress. No cluster runs here.
+//
+// A change takes three member lists. `plan` returns the planned list, or undefined if there is
+// nothing to do. `advanceChange` returns the next list: switched, and then final. `next` holds the
+// members after a planned change. `absent` lists the nodes that the operator has declared dead, and
+// `lost` those that a rescue gives up. `replicating` sets the replication factor.
 import { describe, expect, test } from 'vitest';
 import { Layout } from '../../../src/core/members/layout.js';
 import {
@@ -50,6 +56,7 @@ const PLANNED = plan(THREE, replacing('n3', 'n4'));
 const SWITCHED = advanceChange(PLANNED);
 const FINAL = advanceChange(SWITCHED);
 
+/** The consistency levels whose requests must wait for the end of the change, in partition 0. */
 const listHeldBack = (list: MemberList) =>
   (['QUORUM', 'LOCAL_QUORUM', 'ALL'] as const).filter((level) =>
     new Layout(list).mustWaitForChange(0, level),
@@ -85,8 +92,8 @@ describe('planning a change', () => {
     ['another change', PLANNED, moving('n3', 'z')],
     ['too late to abort', SWITCHED, ABORT],
     ['too late to abort', plan(THREE, rescuing('n2', 'n3')), ABORT],
-    ['too few replicas are left', THREE, replacing('n3', 'n4', 'n2', 'n3')],
-    ['too few replicas are left', THREE, removing('n3', 'n2')],
+    ['too few replicas are left', THREE, replacing('n3', 'n4', /* dead */ 'n2', 'n3')],
+    ['too few replicas are left', THREE, removing('n3', /* dead */ 'n2')],
     ['no member would be left', THREE, rescuing('n1', 'n2', 'n3')],
   ] as const)('is refused with "%s"', (message, list, change) => {
     expect(() => plan(list, change)).toThrow(message);
@@ -98,13 +105,16 @@ describe('planning a change', () => {
   });
 
   test('an abort restores the members and forgets who was declared dead', () => {
-    expect(plan(plan(THREE, removing('n3', 'n3')), ABORT)).toEqual({ ...THREE, version: 3 });
+    expect(plan(plan(THREE, removing('n3', /* dead */ 'n3')), ABORT)).toEqual({
+      ...THREE,
+      version: 3,
+    });
     expect(plan(THREE, ABORT)).toBeUndefined();
   });
 
   test('removing a dead node during another change only declares it dead', () => {
     for (const list of [PLANNED, SWITCHED])
-      expect(plan(list, removing('n2', 'n2'))).toEqual({
+      expect(plan(list, removing('n2', /* dead */ 'n2'))).toEqual({
         ...list,
         version: list.version + 1,
         absent: ['n2'],
@@ -121,6 +131,8 @@ describe('planning a change', () => {
     expect(
       plan(FINAL, adding('n1 n3 n5')).next?.members.map(({ zone, seat }) => [zone, seat]),
     ).toEqual([
+      // The zones and seats of n1 to n5. n4 has the seat `n3`, so n3 gets its name plus the list
+      // version. Without a seat, a member uses its id.
       ['a', undefined],
       ['b', undefined],
       ['default', 'n3#5'],
@@ -154,6 +166,7 @@ describe('a rescue', () => {
   const rescued = plan(THREE, rescuing('n2', 'n3'));
 
   test('leaps over unseen lists, and leaves the vote to the survivors', () => {
+    // A rescue adds 1,000 to the version, to exceed any list that the lost members may have chosen.
     expect(rescued.version).toBe(1_001);
     expect(new Layout(rescued).voters).toEqual(['n1']);
     expect(plan(rescued, rescuing('n2'))).toBeUndefined();
@@ -198,6 +211,7 @@ describe('a rescue', () => {
 
   test('keeps a former replica as the source if all new ones are lost', () => {
     const switched = switchTo(createList('aa', 1), replacing('n2', 'n3'));
+    // A partition that this change has moved from n2 to n3.
     const partition = switched.moved.indexOf(switched.version);
     const findSources = (...absent: string[]) =>
       listSources(
@@ -216,6 +230,10 @@ describe('a rescue', () => {
   });
 });
 
+/**
+ * The nodes that a change waits for, given those declared dead and the reports of those that
+ * respond.
+ */
 const listWaits = (list: MemberList, absent: string[], reports: Record<string, MemberReport>) =>
   findPendingNodes(new Layout({ ...list, absent }), new Map(Object.entries(reports)));
 
@@ -230,6 +248,9 @@ describe('while n4 replaces n3', () => {
   };
 
   test.each([
+    // A partition on a node is `held` (served), `lacking` (its data is missing), `ahead` (copied
+    // before the switch), `arriving` (copied after it), `left` (kept for others to copy) or `none`.
+    // Each row: the node, its state under one list, and its state under a later list.
     ['n1', 'held', 'planned', 'held', 'switched'],
     ['n1', 'held', 'switched', 'held', 'final'],
     ['n1', 'held', 'first', 'lacking', 'final'],
@@ -255,6 +276,8 @@ describe('while n4 replaces n3', () => {
     },
   );
 
+  // A replica is *filled* once it may serve the partition, and *synced* once the change may end. A
+  // node whose state is not given has `held`.
   test.each<[string, string, Record<string, PartitionState>, boolean, boolean]>([
     ['n4', 'n3', { n4: 'arriving' }, false, false],
     ['n4', 'n1 n2', { n4: 'arriving' }, false, false],
@@ -267,7 +290,7 @@ describe('while n4 replaces n3', () => {
     ['n1', 'n2 n3', { n1: 'lacking', n4: 'arriving' }, true, true],
     ['n3', 'n1 n2', { n3: 'left' }, true, true],
   ])(
-    '%s, having read %s with states %j, is filled: %s, synced: %s',
+    '%s, having copied from %s with states %j, is filled: %s, synced: %s',
     (nodeId, read, states, ...expected) => {
       const progress = {
         layout: new Layout(SWITCHED),

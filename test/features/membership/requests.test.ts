@@ -1,5 +1,9 @@
 // Single steps of membership changes. Each test starts a simulated cluster, and replaces some of a
 // node's methods to reach a case that a whole change rarely produces.
+//
+// By default, n1 to n3 are members, and n4 and n5 are spare nodes. `sim.begin` starts a change, and
+// `sim.change` also waits for its end. A step of a change returns undefined when it is done, or
+// `{ blocked: reason }`. In the status, `obstacle` is that reason.
 
 import { describe, expect, test, vi } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
@@ -32,6 +36,7 @@ const ONE_AND_A_SPARE = { zones: ['a'], spares: 1 };
 const THREE_NODES = { spares: 0 };
 const HELD_UP = { blocked: 'the test holds it up' };
 
+/** The peer through which the node `on` calls the node `id`. */
 const peerOn = (sim: ChangingCluster, on: string, id: string) =>
   sim.node(on).connections.introduced.get(id) as IntroducedPeer;
 
@@ -50,7 +55,9 @@ describe('a request for a change', () => {
   test('as a dry run returns the plan and changes nothing', () =>
     withChangingCluster(THREE_NODES, async (sim) => {
       const { members } = sim.node('n1');
-      expect(await members.request(removing('n3'), sim.deadlineOn('n1'), true)).toMatchObject({
+      expect(
+        await members.request(removing('n3'), sim.deadlineOn('n1'), /* dryRun */ true),
+      ).toMatchObject({
         listVersion: 2,
         change: 'n3 leaves',
         again: false,
@@ -71,6 +78,7 @@ describe('a request for a change', () => {
     }));
 
   test.each([
+    // `old` is the node that runs an earlier release, if any.
     { old: '', message: 'only once the cluster is finalized', advice: 'changed. Run' },
     { old: 'n2', message: 'the release on n2 does not support', advice: 'Upgrade n2 first' },
   ])(
@@ -90,11 +98,13 @@ describe('a request for a change', () => {
 
   test('is refused with the reason if one of its nodes cannot take part', () =>
     withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
-      await expect(sim.begin(adding('n2'), 'n2')).rejects.toThrow('n2: it is not a member');
+      await expect(sim.begin(adding('n2'), /* via */ 'n2')).rejects.toThrow(
+        'n2: it is not a member',
+      );
       await expect(sim.begin(adding('n9'))).rejects.toThrow('n9 has not announced itself');
       for (const change of [
         removing('n9'),
-        replicating(2, 'n9'),
+        replicating(2, /* dead */ 'n9'),
         { kind: 'rescue', lost: ['n9'], absent: [] } as const,
       ])
         await expect(sim.begin(change)).rejects.toThrow('"n9" is not one of the members');
@@ -116,17 +126,21 @@ describe('a request for a change', () => {
       // A joining node gets the zone that it reports, unless the operator gives one.
       sync.mockResolvedValue({ ...reply, report: { ...report, zone: 'certified' } });
       for (const zone of ['', 'given']) {
-        const { planned } = await sim.node('n1').members.begin(adding('n2', zone), Infinity, true);
+        const { planned } = await sim
+          .node('n1')
+          .members.begin(adding('n2', zone), Infinity, /* dryRun */ true);
         expect(planned?.members[1]?.zone).toBe(zone || 'certified');
       }
-      sim.machine('n2').crash(false);
+      sim.machine('n2').crash(/* powerLoss */ false);
       await expect(sim.begin(adding('n2'))).rejects.toThrow(
         /cannot join: .* refused the connection/,
       );
 
       // A node that is still starting is accepted once it listens.
       void sim.sleep(2_500).then(() => sim.machine('n2').start());
-      const { planned } = await sim.node('n1').members.begin(adding('n2'), Infinity, true);
+      const { planned } = await sim
+        .node('n1')
+        .members.begin(adding('n2'), Infinity, /* dryRun */ true);
       expect(planned?.members).toHaveLength(2);
     }));
 
@@ -140,6 +154,7 @@ describe('a request for a change', () => {
         code: 'NO_QUORUM',
         outcome: 'unknown',
       });
+      // `deadlineOn` with an offset of 0 is the node's current time.
       expect(sim.deadlineOn('n1', 0)).toBeLessThan(deadlineMs);
       // The request has 5 seconds, and pauses for about 100 ms after each ballot.
       const expectedBallots = 5_000 / 100;
@@ -148,9 +163,9 @@ describe('a request for a change', () => {
 
   test('that removes a dead node during another change must be repeated later', () =>
     withChangingCluster({}, async (sim) => {
-      sim.machine('n3').crash(false);
+      sim.machine('n3').crash(/* powerLoss */ false);
       await sim.begin(adding('n4'));
-      expect(await sim.begin(removing('n3', 'n3'))).toMatchObject({
+      expect(await sim.begin(removing('n3', /* dead */ 'n3'))).toMatchObject({
         again: true,
         listVersion: 3,
       });
@@ -180,6 +195,7 @@ describe('a node', () => {
         true,
         false,
       ]);
+      // False means that the connections already match the list.
       expect(connections.syncWithMemberList()).toBe(false);
       expect((await members.progress()).members.map(({ address }) => address)).toEqual(
         ['n1', 'n2'].map((id) => connections.addressOf(id)),
@@ -252,6 +268,8 @@ describe('a node', () => {
         reconfiguration.onListVersion('n2', replica.memberList.layout.list.version + ahead);
         return sync.mock.calls.length;
       };
+      // The second argument is how far the list of n2 is ahead. n4 is the node that waits to be
+      // added.
       expect([countSyncs('n1', 0), countSyncs('n1', 1), countSyncs('n4', 0)]).toEqual([0, 1, 1]);
     }));
 
@@ -301,6 +319,7 @@ describe('a node', () => {
       const refuse = vi.spyOn(peerOn(sim, 'n1', 'n3'), 'refuse');
       features.checkPeerFeatures = (id) => (id === 'n3' ? tooOld : undefined);
       features.onChange();
+      // One call each: `announce()` and `refuse(tooOld)`.
       expect([announce.mock.calls, refuse.mock.calls]).toEqual([[[]], [[tooOld]]]);
     }));
 
@@ -309,6 +328,7 @@ describe('a node', () => {
       const reactedTo: string[] = [];
       around(Bootstrap, 'onRefused', (_, [id]) => void reactedTo.push(id));
       for (const id of ['n2', 'n3']) peerOn(sim, 'n1', id).refuse(refused('LOCKED', 'a copy'));
+      // The refusal of n3 is the second, which completes the majority.
       expect(reactedTo).toEqual(['n3']);
     }));
 
@@ -347,6 +367,7 @@ test('a peer that turns out to have an older member list is sent the current lis
 
 test('copying ahead is repeated until a pass is no longer clearly shorter than the last', () =>
   withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
+    // The second pass takes half as long as the first, but the third is hardly shorter.
     const passesMs = [2_000, 1_000, 900];
     const wereFirst: boolean[] = [];
     sim.node('n2').reconfiguration.transfer.copyAhead = async ({ list }, _, isFirst) => {
@@ -389,6 +410,8 @@ test.each([
     const reports = await exchange.collectReports(replica.memberList.layout);
     exchange.collectReports = async () => reports;
     const apply = replica.apply.bind(replica);
+    // n1 refuses each copied record. With `hasArrived`, it stores the record first, as another
+    // writer might.
     replica.apply = (call, slot) => {
       const { key, keyHash, record, deadlineMs } = call;
       const onApplied = () => call.onApplied(slot, refused('REFUSED', 'below a promise'));

@@ -1,5 +1,7 @@
 // Traces, metrics and the diagnostic commands of kvctl, on three nodes in this process that export
 // their spans to a fake OTLP collector.
+//
+// A *trouble* is the code of a finding of `kvctl doctor`.
 
 import { Client, credentials, Metadata } from '@grpc/grpc-js';
 import { context, propagation, trace } from '@opentelemetry/api';
@@ -70,7 +72,8 @@ async function askAll<T>(ask: (node: UnaryClient) => Promise<T>): Promise<T[]> {
   return [...answers.values()];
 }
 
-test('trace and slow lead to the replica whose sync a put waited for', async () => {
+test('kvctl trace and kvctl slow lead to the replica whose sync a put waited for', async () => {
+  // `kvctl trace` and `kvctl slow` must both show this slow sync.
   cluster.node('n3').disk.syncMs = 400;
   const { code, stderr } = await run('trace put k v --consistency ALL --all-spans');
   cluster.node('n3').disk.syncMs = 0;
@@ -161,39 +164,43 @@ test('top, events and doctor show a healthy cluster', async () => {
 });
 
 type Change = (load: LoadStatus) => Partial<NodeStatusReport>;
-const having =
+/** Overrides some of the resources in a node's status. */
+const withResources =
   (more: Partial<LoadStatus['resources']>): Change =>
   (load) => ({ load: { ...load, resources: { ...load.resources, ...more } } });
 
 test.each<[string, Change]>([
   ['n1 runs 0.0.9', () => ({ release: '0.0.9' })],
-  ['of its 1.0 KiB of memory', having({ memoryLimitBytes: 1_024 })],
-  ['are too little for its store', having({ tableMemoryBytes: 2 ** 32 })],
-  ['is configured to use 2.0 TiB of memory', having({ memorySettingBytes: 2 ** 41 })],
-  ['has only 9 B of 100 B free', having({ diskFreeBytes: 9, diskSizeBytes: 100 })],
-  ['81 of 100 files', having({ openFiles: 81, maxFiles: 100 })],
+  ['of its 1.0 KiB of memory', withResources({ memoryLimitBytes: 1_024 })],
+  ['are too little for its store', withResources({ tableMemoryBytes: 2 ** 32 })],
+  ['is configured to use 2.0 TiB of memory', withResources({ memorySettingBytes: 2 ** 41 })],
+  ['has only 9 B of 100 B free', withResources({ diskFreeBytes: 9, diskSizeBytes: 100 })],
+  ['81 of 100 files', withResources({ openFiles: 81, maxFiles: 100 })],
   [
     'n1 and n3 have not been confirmed in sync for 12 min',
     (load) => ({
-      load: { ...load, peers: load.peers.map((peer) => ({ ...peer, repairedAgoMs: 720_001 })) },
+      load: {
+        ...load,
+        peers: load.peers.map((peer) => ({ ...peer, repairedAgoMs: 12 * 60_000 + 1 })),
+      },
     }),
   ],
 ])('doctor reports "%s" if the status of n1 shows that problem', async (sentence, change) => {
-  const look = await fetchClusterStatus(cluster.settings);
-  const nodes = look.nodes.map((node) => {
+  const observed = await fetchClusterStatus(cluster.settings);
+  const nodes = observed.nodes.map((node) => {
     const report = node.report as NodeStatusReport;
     const changed = node.id === 'n1' ? change(report.load as LoadStatus) : {};
     // Pretend that the nodes have run for over an hour.
     return { ...node, report: { ...report, uptimeMs: 4e6, ...changed } };
   });
-  expect(JSON.stringify(collectFindings(look))).not.toContain(sentence);
-  expect(JSON.stringify(collectFindings({ ...look, nodes }))).toContain(sentence);
+  expect(JSON.stringify(collectFindings(observed))).not.toContain(sentence);
+  expect(JSON.stringify(collectFindings({ ...observed, nodes }))).toContain(sentence);
 });
 
 test('doctor names the memory that would index all keys, if the node reads its disk', async () => {
-  const look = await fetchClusterStatus(cluster.settings);
+  const observed = await fetchClusterStatus(cluster.settings);
   const adviceAt = (records: number, reads: number) => {
-    const nodes = look.nodes.slice(0, 1).map((node) => {
+    const nodes = observed.nodes.slice(0, 1).map((node) => {
       const before = node.report as NodeStatusReport;
       const more = {
         contents: { keys: records, tombstones: 0 },
@@ -201,9 +208,10 @@ test('doctor names the memory that would index all keys, if the node reads its d
       };
       return { ...node, before, report: { ...before, ...more } };
     });
-    return collectFindings({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-small')
+    return collectFindings({ ...observed, nodes }).find(({ trouble }) => trouble === 'memory-small')
       ?.advice;
   };
+  // Advice needs both: too many keys for the index, and reads from the disk since the last status.
   expect(adviceAt(10_000_000, 1_000)).toBe(
     'Start it with --memory 1280MiB, and give its container twice as much.',
   );
@@ -211,14 +219,14 @@ test('doctor names the memory that would index all keys, if the node reads its d
 });
 
 test('doctor names a node that is over its memory setting', async () => {
-  const look = await fetchClusterStatus(cluster.settings);
+  const observed = await fetchClusterStatus(cluster.settings);
   const namedAt = (excessBytes: number) => {
-    const nodes = look.nodes.slice(0, 1).map((node) => {
+    const nodes = observed.nodes.slice(0, 1).map((node) => {
       const report = node.report as NodeStatusReport;
       const { memorySettingBytes } = (report.load as LoadStatus).resources;
       return { ...node, report: { ...report, memoryBytes: memorySettingBytes + excessBytes } };
     });
-    return collectFindings({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-over')
+    return collectFindings({ ...observed, nodes }).find(({ trouble }) => trouble === 'memory-over')
       ?.node;
   };
   expect([namedAt(0), namedAt(1)]).toEqual([undefined, 'n1']);
@@ -241,11 +249,13 @@ test('doctor works for a reader, who may not probe, and names a certificate that
   const { notes, findings } = await diagnose(settings);
   expect(notes.join()).toContain('require the admin role');
   expect(findings.map(({ trouble }) => trouble)).toContain('certificate-ends');
-  // The node has read the access record by now.
+  // The node's own reads of the access record must not count as requests.
   expect((await secure.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual(
     [],
   );
-  await expect(diagnose(settings, true)).rejects.toMatchObject({ code: 'FORBIDDEN' });
+  await expect(diagnose(settings, /* shouldProbe */ true)).rejects.toMatchObject({
+    code: 'FORBIDDEN',
+  });
 });
 
 test('doctor exits with 5 and names the nodes that are down', async () => {

@@ -1,3 +1,6 @@
+// What `kvctl doctor` finds on real nodes with TLS that run in this process.
+// `cluster.ca.identity(role, name)` issues an identity, and `cluster.write` stores one in a file
+// and returns its path.
 import { chmodSync, statSync, cpSync, existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test, vi } from 'vitest';
@@ -11,6 +14,7 @@ import { askAs, settingsFor } from '../../support/unary-calls.js';
 
 const KEY = Buffer.from('key');
 
+/** Runs doctor, and returns each finding as its code and its node, such as `folder-gone n1`. */
 async function troubles(cluster: InProcessCluster): Promise<string[]> {
   const identity = new IdentitySource(await cluster.ca.identity('admin', 'doctor'));
   const { findings } = await diagnose({ ...settingsFor(cluster.endpoints.slice(0, 1)), identity });
@@ -36,9 +40,11 @@ test.each(['deleted', 'moved', 'replaced', 'cleared of its .log file'])(
     await expect(put(cluster)).rejects.toThrow();
     expect(await troubles(cluster)).toContain('folder-gone n1');
     expect(cluster.log.join()).toContain('disk.gone');
+    // The node must not create a missing folder again.
     expect(existsSync(data)).toBe(how !== 'deleted' && how !== 'moved');
 
     if (how !== 'moved') return;
+    // The node recovers once its folder is back.
     renameSync(away, data);
     await cluster.ready();
     await put(cluster);
@@ -81,7 +87,7 @@ test('doctor names a role whose rate limit refuses calls', async () => {
   });
   expect(set).toMatchObject({ code: 0 });
   await eventually('a put is refused', () =>
-    put(cluster, 'slow').then(
+    put(cluster, /* role */ 'slow').then(
       () => false,
       () => true,
     ),
@@ -97,9 +103,10 @@ test('doctor names a role whose rate limit refuses calls', async () => {
   );
 });
 
-test('a key that this process can read only through its group is not exposed', async () => {
+test('a private key that this process can read only through its group is not exposed', async () => {
   await using cluster = await InProcessCluster.start(1, { tls: true });
   const file = cluster.write('mounted', await cluster.ca.identity('admin', 'mounted'));
+  // Returns the file's path if this mode counts as exposing the private key to other users.
   const exposedAt = (mode: number) => {
     chmodSync(file, mode);
     return new IdentitySource(file).findExposedKeyFile();

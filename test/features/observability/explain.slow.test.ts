@@ -1,3 +1,5 @@
+// `kvctl explain` during a transaction that is kept from finishing, on three nodes in this process.
+// `inject({ dropTo })` makes a node drop its messages to these nodes.
 import { expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -19,6 +21,7 @@ test('explain shows a stage while it is undecided, once it is decided, and no lo
   // The stage reaches all nodes, but no call is answered.
   cluster.node('n2').inject({ dropTo: ['n1'] });
   n3.inject({ dropTo: ['n1', 'n2'] });
+  // Puts `new` under both keys, with a timeout of one second.
   await expect(commitOn(cluster.node('n1').endpoint, ['a', 'b'], 1_000)).rejects.toMatchObject({
     outcome: 'unknown',
   });
@@ -26,11 +29,13 @@ test('explain shows a stage while it is undecided, once it is decided, and no lo
   expect(undecided).toMatch(/^STAGED ON +TRANSACTION +COORDINATOR +AGE +OUTCOME$/m);
   for (const id of ['n2', 'n3'])
     expect(undecided).toMatch(new RegExp(`^${id} +[-0-9a-f]{34} +n1 .*s +undecided$`, 'm'));
+  // The table of replicas still shows the old record.
   expect(undecided).toMatch(/^n\d +yes +found /m);
   expect(undecided).toContain('after a restart it may need all');
   await eventually('explain says why the keys stay locked', async () =>
     (await kvctlTranscript('explain b', { endpoints })).includes('n3 cannot unlock its keys: '),
   );
+  // The stage is about as old as the commit's timeout, or older.
   expect((await readStage(n3))?.ageMs).toBeGreaterThan(500);
 
   // With a hung disk, n3 learns the decision but cannot release its stage.

@@ -1,3 +1,4 @@
+// The findings of `kvctl doctor` must stay short in a cluster of 100 nodes, n100 to n199.
 import { beforeAll, expect, test } from 'vitest';
 import { collectFindings } from '../../../cli/admin/findings/findings.js';
 import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
@@ -15,9 +16,10 @@ beforeAll(async () => {
 });
 
 /**
- * Returns the failures that doctor finds among 100 copies of a real status. `silent` has no status.
+ * Returns the failures that doctor finds among 100 copies of a real status. `isCut` selects the
+ * pairs of nodes that cannot reach each other. The node `unreachable` does not respond to doctor.
  */
-function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
+function failuresOf(isCut: (a: string, b: string) => boolean, unreachable = '') {
   const { load: _, ...report } = (real.nodes[0] as RespondingMember).report;
   const members = IDS.map((id) => ({ id, address: id, zone: 'z' }));
   const nodes = members.map((member) => {
@@ -30,8 +32,14 @@ function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
           ? ('tripped' as const)
           : ('connected' as const),
     }));
-    const said = member.id === silent ? undefined : { ...report, peers };
-    return { ...member, endpoint: member.id, roundTripMs: 1, reason: 'no answer', report: said };
+    const ownReport = member.id === unreachable ? undefined : { ...report, peers };
+    return {
+      ...member,
+      endpoint: member.id,
+      roundTripMs: 1,
+      reason: 'no answer',
+      report: ownReport,
+    };
   });
   return collectFindings({ cluster: { ...real.cluster, members }, nodes }).filter(
     ({ fails }) => fails,

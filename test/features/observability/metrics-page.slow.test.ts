@@ -18,7 +18,9 @@ test('metrics.md lists every metric that a real node and gateway export, with it
     await fetch(`http://127.0.0.1:${port}/metrics`),
     await gateway.probe('/metrics'),
   ]) {
+    // The rows of the Markdown table that metrics.md must have for these metrics.
     const rows = tabulateMetrics(await response.text());
+    // Guards against an empty table, which would pass the next check.
     expect(rows).toContain('_request_duration_seconds');
     expect(rows.split('\n').filter((row) => !page.includes(row))).toEqual([]);
   }

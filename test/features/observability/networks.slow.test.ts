@@ -1,5 +1,8 @@
 // kvctl when it cannot reach the members at their own addresses. A *tunnel* is one TCP proxy to the
 // cluster, like `kubectl port-forward`. A *trouble* is the code of a finding of `kvctl doctor`.
+//
+// `tunnel.kvctl` runs kvctl through the tunnel. The option `instead` is where the members' own
+// addresses lead from there, and `targets` makes the tunnel a load balancer.
 
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
@@ -17,10 +20,11 @@ import { runConsole } from '../../system/browser/browser.js';
 import { openTunnel } from './tunnel.js';
 
 const IDS = ['n1', 'n2', 'n3'];
-const SAFE = { 'unsafe-faults': false };
+/** In-memory test clusters enable `--unsafe-faults` by default, which doctor would report. */
+const NO_UNSAFE_FLAGS = { 'unsafe-faults': false };
 const POLL = { timeout: 60_000 };
-/** These depend on how busy the machine is, and on the heap that all nodes here share. */
-const BY_TIMING = /^(?:loop-blocked|disk-slow|disk-full|inodes-low|memory-low|memory-over)$/;
+/** Troubles to ignore: they depend on the machine's load, or on the heap that the nodes share. */
+const IGNORED_TROUBLES = /^(?:loop-blocked|disk-slow|disk-full|inodes-low|memory-low|memory-over)$/;
 
 type Run = (words: string) => Promise<KvctlResult>;
 
@@ -34,7 +38,7 @@ async function troubles(run: Run, flags = ''): Promise<string[]> {
   const { stdout } = await run(`doctor -o json${flags}`);
   const { findings } = JSON.parse(stdout) as { findings: { trouble: string; node: string }[] };
   return findings
-    .filter(({ trouble }) => !BY_TIMING.test(trouble))
+    .filter(({ trouble }) => !IGNORED_TROUBLES.test(trouble))
     .map(({ trouble, node }) => `${trouble} ${node}`);
 }
 
@@ -49,7 +53,8 @@ async function consoleState(command: readonly string[]): Promise<ClusterOverview
 describe('a healthy cluster', () => {
   let cluster: InProcessCluster;
   beforeAll(
-    async () => void (cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE })),
+    async () =>
+      void (cluster = await InProcessCluster.start(3, { inMemory: true, flags: NO_UNSAFE_FLAGS })),
   );
   afterAll(() => cluster[Symbol.asyncDispose]());
 
@@ -66,6 +71,7 @@ describe('a healthy cluster', () => {
     expect(new Set(events.map(({ node }) => node))).toEqual(new Set(IDS));
     const reachable = IDS.map(() => ({ reachable: true }));
     expect(await json(run, 'explain k')).toMatchObject({ nodes: reachable });
+    // One row for each node and each of its two peers.
     expect(await json(run, 'repair')).toHaveLength(6);
     expect(await json(run, 'verify --deep')).toMatchObject({ equal: true });
     expect(await json(run, 'cluster changes')).toMatchObject({ step: 'none' });
@@ -119,6 +125,7 @@ describe('a healthy cluster', () => {
     );
     for (const words of ['cluster status', 'node status n2', 'repair']) {
       const { code, stderr } = await tunnel.kvctl(words);
+      // The exit code 5 means that a node is unavailable.
       expect([code, stderr]).toEqual([
         5,
         expect.stringContaining('Add a reachable address for it to --endpoints'),
@@ -134,7 +141,7 @@ describe('a healthy cluster', () => {
 });
 
 test('through a tunnel, doctor names the node that the cluster has lost', async () => {
-  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: NO_UNSAFE_FLAGS });
   using tunnel = await openTunnel(cluster.endpoints);
   cluster.node('n3').inject({ dropTo: ['n1', 'n2'], dropFrom: ['n1', 'n2'] });
   await expect.poll(() => troubles(tunnel.kvctl), POLL).toEqual(['link-cut n3']);
@@ -143,7 +150,7 @@ test('through a tunnel, doctor names the node that the cluster has lost', async 
 });
 
 test('through a tunnel, kvctl does not blame --endpoints for a node that is down, and shows its state once it restarts', async () => {
-  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: NO_UNSAFE_FLAGS });
   const [n2, n3] = [cluster.node('n2'), cluster.node('n3')];
   using tunnel = await openTunnel(cluster.endpoints);
   await Promise.all([n2.stop(), n3.stop()]);
@@ -151,15 +158,16 @@ test('through a tunnel, kvctl does not blame --endpoints for a node that is down
   expect(stderr).toContain('as n1 sees it');
   expect(stderr).not.toContain('endpoints');
   n3.disk.wipe();
-  await n3.start(SAFE);
+  await n3.start(NO_UNSAFE_FLAGS);
   const stateOfN3 = async () => /^n3 .*/m.exec((await tunnel.kvctl('cluster status')).stdout)?.[0];
   await expect.poll(stateOfN3, POLL).toMatch(/ (waiting|refilling) /);
 });
 
-test('the reads by which the SDK tests a silent node are in no list of requests', async () => {
-  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+test('the reads with which the SDK probes a silent node are not listed by kvctl slow', async () => {
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: NO_UNSAFE_FLAGS });
   await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
   using execute = vi.spyOn(ObservedBackend.prototype, 'execute');
+  // Makes n1 silent for the SDK, which then probes with a get. The test itself makes only puts.
   for (const node of cluster.nodes) node.inject({ delayMs: 100 });
   cluster.node('n1').inject({ dropTo: ['n2', 'n3'] });
   const hasProbed = () => execute.mock.calls.some(([{ kind }]) => kind === 'get');
@@ -173,12 +181,14 @@ test('the reads by which the SDK tests a silent node are in no list of requests'
 });
 
 test('doctor finds nothing in three regions, even if one direction takes all the time', async () => {
-  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: SAFE });
+  await using cluster = await InProcessCluster.start(3, { inMemory: true, flags: NO_UNSAFE_FLAGS });
+  // Moves each node behind a proxy on its member address. The proxy adds 300 ms to the round trip,
+  // all of it in one direction, which must not be mistaken for clock skew.
   const ports = await freePorts(3);
   await Promise.all(cluster.nodes.map((node) => node.stop()));
   for (const [at, node] of cluster.nodes.entries()) {
     const port = ports[at] as number;
-    await node.start({ ...SAFE, listen: `127.0.0.1:${port}` });
+    await node.start({ ...NO_UNSAFE_FLAGS, listen: `127.0.0.1:${port}` });
     const memberPort = Number(cluster.endpoints[at]?.split(':')[1]);
     const proxy = await TcpProxy.start([`127.0.0.1:${port}`], memberPort);
     proxy[at === 0 ? 'requestDelayMs' : 'responseDelayMs'] = 300;

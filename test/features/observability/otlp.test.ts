@@ -1,3 +1,6 @@
+// The export of spans to an OpenTelemetry collector. `startCollector` starts a fake collector that
+// gives the listed responses, each `[status, body, headers]`, and repeats the last one. The status
+// 0 closes the connection instead.
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { createServer } from 'node:https';
@@ -51,18 +54,30 @@ function settingsOf(environment: Record<string, string>, otlpEndpoint?: string) 
   return { settings, lines, log };
 }
 
-/** Its pauses are noted and skipped. Only the timeout takes real time. */
+/** How long the exporter's `stop` waits for the last post. */
+const STOP_TIMEOUT_MS = 2_000;
+/** A timeout that even a busy machine does not reach. */
+const LONG_TIMEOUT_MS = 50_000;
+
+/**
+ * Creates an exporter whose pauses between retries are recorded in `pauses`, and skipped. Only its
+ * timeouts take real time. `post` exports a number of spans, and `lines` collects the log.
+ */
 function exporterFor(url: string, environment: Record<string, string> = {}) {
   const { settings, lines, log } = settingsOf(
-    { [`${OTLP}_TIMEOUT`]: '50000', [`${OTLP}_PROTOCOL`]: 'http/json', ...environment },
+    {
+      [`${OTLP}_TIMEOUT`]: `${LONG_TIMEOUT_MS}`,
+      [`${OTLP}_PROTOCOL`]: 'http/json',
+      ...environment,
+    },
     url,
   );
   const pauses: number[] = [];
   const timers: Timers = {
     ...systemTimers,
     after(ms, then) {
-      if (ms === settings?.timeoutMs || ms === 2_000)
-        return systemTimers.after(ms === 2_000 ? 50_000 : ms, then);
+      if (ms === settings?.timeoutMs || ms === STOP_TIMEOUT_MS)
+        return systemTimers.after(ms === STOP_TIMEOUT_MS ? LONG_TIMEOUT_MS : ms, then);
       pauses.push(ms);
       return systemTimers.after(1, then);
     },
@@ -93,6 +108,7 @@ test('a span is exported as the official exporter does it, empty fields and flag
     SPAN.name,
     {
       kind: SpanKind.SERVER,
+      // The start of `SPAN` as seconds and nanoseconds. It ends 10.25 ms later.
       startTime: [1.7e9, 5e8],
       attributes: { ...SPAN.texts, ...SPAN.numbers },
     },
@@ -118,6 +134,7 @@ test('spans that find no room, or that the collector refuses, are counted as dro
   using collector = await startCollector([400]);
   const exporter = exporterFor(collector.url).exporter;
   for (let i = 0; i < 6_000; i++) exporter.add(SPAN);
+  // One batch of 1,024 spans is being posted, and the queue holds 4,096 more.
   expect(exporter.dropped).toBe(6_000 - 1_024 - 4_096);
   await exporter.stop();
   expect(exporter.dropped).toBe(6_000);
@@ -160,6 +177,7 @@ test('a post is repeated after what the specification calls retryable, with grow
   const { exporter, pauses, post } = exporterFor(collector.url);
   await post();
   expect([exporter.dropped, collector.posts.length, pauses[0]]).toEqual([0, 6, 7_000]);
+  // After the pause that `retry-after` asked for, the backoff doubles. The jitter is fixed at 75%.
   expect(pauses.slice(1)).toEqual([750, 1_500, 3_000, 6_000]);
 });
 
@@ -199,6 +217,7 @@ test('retries end with the timeout', async () => {
   expect(exporter.dropped).toBe(1);
 });
 
+/** Returns the first length-delimited protobuf field with this number. */
 const field = (bytes: Uint8Array, number: number): Uint8Array => {
   const reader = new Reader(bytes);
   for (let tag = reader.uint32(); tag >> 3 !== number; tag = reader.uint32())
@@ -207,12 +226,15 @@ const field = (bytes: Uint8Array, number: number): Uint8Array => {
 };
 
 test('http/protobuf is written and read with the field numbers of OTLP', async () => {
+  // The response is a partial success with one rejected span.
   using collector = await startCollector([200, Buffer.from('0a020801', 'hex')]);
   const { exporter, post } = exporterFor(collector.url, { [`${OTLP}_PROTOCOL`]: 'http/protobuf' });
   await post(2);
   expect([exporter.dropped, collector.posts[0]?.type]).toEqual([1, 'application/x-protobuf']);
+  // The path resource_spans (1), scope_spans (2), spans (2). A span's field 1 is its trace id.
   const span = Buffer.from([1, 2, 2].reduce(field, collector.requests[0]!.bytes));
   expect(Buffer.from(field(span, 1)).toString('hex')).toBe(SPAN.traceId);
+  // The start time: a tag for field 7 with wire type 1 (64 bits), and then the nanoseconds.
   const start = Buffer.alloc(9, (7 << 3) | 1);
   start.writeBigUInt64LE(1_700_000_000_500_000_000n, 1);
   expect(span.includes(start)).toBe(true);
@@ -220,7 +242,10 @@ test('http/protobuf is written and read with the field numbers of OTLP', async (
 
 const [PROTOBUF, JSON_TYPE] = ['application/x-protobuf', 'application/json'];
 
-/** Exports batches without a configured protocol, and returns the content type of each post. */
+/**
+ * Exports batches without a configured protocol, to a collector that responds with
+ * `statuses` in turn. Returns the content type of each post.
+ */
 async function negotiate(batches: number, ...statuses: number[]) {
   using collector = await startCollector(...statuses.map((status) => [status] as const));
   const { exporter, lines, post } = exporterFor(collector.url, { [`${OTLP}_PROTOCOL`]: '' });
@@ -229,7 +254,7 @@ async function negotiate(batches: number, ...statuses: number[]) {
 }
 
 test('the default is protobuf, also after failures that the encoding cannot cause', async () => {
-  expect(await negotiate(3, 503, 0, 200, 401, 200)).toMatchObject({
+  expect(await negotiate(/* batches */ 3, 503, 0, 200, 401, 200)).toMatchObject({
     types: Array.from({ length: 5 }, () => PROTOBUF),
     dropped: 1,
   });
@@ -238,7 +263,7 @@ test('the default is protobuf, also after failures that the encoding cannot caus
 test.each([400, 415, 422, 500])(
   'a receiver that refuses protobuf with status %i gets JSON from then on, and misses no span',
   async (status) => {
-    expect(await negotiate(2, status, 200)).toEqual({
+    expect(await negotiate(/* batches */ 2, status, 200)).toEqual({
       types: [PROTOBUF, JSON_TYPE, JSON_TYPE],
       dropped: 0,
       lines: [expect.stringContaining('http/json')],
@@ -247,11 +272,11 @@ test.each([400, 415, 422, 500])(
 );
 
 test('the encoding changes only to one that the receiver has accepted', async () => {
-  expect(await negotiate(2, 400, 400, 200)).toMatchObject({
+  expect(await negotiate(/* batches */ 2, 400, 400, 200)).toMatchObject({
     types: [PROTOBUF, JSON_TYPE, PROTOBUF],
     dropped: 1,
   });
-  expect(await negotiate(3, 415, 200, 415, 200)).toMatchObject({
+  expect(await negotiate(/* batches */ 3, 415, 200, 415, 200)).toMatchObject({
     types: [PROTOBUF, JSON_TYPE, JSON_TYPE, PROTOBUF, PROTOBUF],
     dropped: 0,
   });
@@ -271,6 +296,7 @@ test('a partial success in JSON is counted, although the request was protobuf', 
 });
 
 test.each([
+  // The three trace ids repeat the digit 0, b or f. A ratio of 0.25 keeps only the highest quarter.
   ['always_off', ''],
   ['traceidratio', 'f'],
   ['parentbased_always_off', '0bf'],

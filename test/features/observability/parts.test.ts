@@ -1,3 +1,5 @@
+// Unit tests of the parts that observe a node: histograms, hot keys, traces and the log's rate
+// limits. `idleObserver` builds them without a node, and `log.list()` returns the lines written.
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { renderTrace } from '../../../cli/admin/trace-view.js';
@@ -37,7 +39,7 @@ test('a duration is counted in the first bucket whose bound it does not exceed',
 });
 
 test('the slowest requests of one minute hide none of a later minute, and are forgotten after 15 more', () => {
-  const slowest = new SlowestTracker(2);
+  const slowest = new SlowestTracker(/* kept per minute */ 2);
   for (const tookMs of [700, 900, 800]) slowest.add({ tookMs });
   slowest.startNextMinute();
   slowest.add({ tookMs: 1 });
@@ -55,7 +57,9 @@ test('a key with a quarter of the requests is found among keys that never repeat
 
 test('only a well-formed, sampled traceparent starts a trace', () => {
   const good = `00-${SPAN.traceId}-${SPAN.spanId}-01`;
+  // The trace id has 16 bytes, the span id 8, and the flags 1.
   expect(parseTraceParent(good)).toHaveLength(25);
+  // Empty, not sampled, with a trace id of zeros, and truncated.
   for (const bad of ['', good.replace(/1$/, '0'), good.replaceAll('a', '0'), good.slice(1)]) {
     expect(parseTraceParent(bad)).toHaveLength(0);
   }
@@ -70,6 +74,7 @@ test('repeated log lines are limited for each peer, and counted in the next one'
   log.warn({ event: 'peer.lost', peer: 'n3' }, '');
   nowMs = 10_000;
   log.warn({ event: 'peer.lost', peer: 'n2' }, '');
+  // Five of the eight repeats are written. The next window of 10 s reports the other three.
   expect(lines.slice(5)).toMatchObject([{ peer: 'n3' }, { peer: 'n2', times: 3 }]);
 });
 
@@ -94,13 +99,14 @@ test('failed requests are logged in one line, with a trace id', () => {
   const options = { level: 'ALL', traceparent: encodeTraceParent(SPAN) } as const;
   const request = { kind: 'put', key: Buffer.from('k'), options };
   for (let i = 0; i < 3; i++) requests.add(request, { code: 'NO_QUORUM' });
+  // The second summary has nothing new to log.
   requests.summarize();
   requests.summarize();
   expect(log.list()).toMatchObject([{ event: 'requests.failed', traceId: SPAN.traceId }]);
   expect(requests.report().durations).toEqual([]);
 });
 
-test('a wrong clock does not change the drawing of a trace', () => {
+test('a wrong clock on the node of a child span does not change the drawing of a trace', () => {
   const child = { ...SPAN, spanId: 'd', parentId: SPAN.spanId, node: 'n2', tookMs: 5 };
   expect(renderTrace([SPAN, { ...child, atMs: 0 }], true)).toBe(renderTrace([SPAN, child], true));
 });

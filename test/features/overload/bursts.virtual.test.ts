@@ -1,4 +1,9 @@
-// Tests rule 4 of laws.ts for every kind of call.
+// Calls that are all made at once must succeed if the same calls, made 64 at a time, need only a
+// third of the timeout.
+//
+// `findBurstProblems(kind, count, conditions)` makes both runs on three simulated nodes. It returns
+// the error codes of the burst, plus `retries` if the nodes rejected over a tenth of its scan
+// pages. `CALL_KINDS` has every kind of SDK call, with the number of requests that one call makes.
 
 import { describe, expect, test } from 'vitest';
 import { PageWindow } from '../../../src/client/requests/page-window.js';
@@ -33,6 +38,7 @@ describe('a burst succeeds if 64 calls at a time need a third of the timeout', (
   );
 
   test('with the planted defect that all pages are sent at once, the nodes reject too many pages', async () => {
+    // Starts each page without waiting for a permit.
     around(PageWindow, 'enter', (_, [page, nowMs]) => page.start(nowMs));
     expect(await findBurstProblems('stream read', 4_000, {})).toContain('retries');
   });

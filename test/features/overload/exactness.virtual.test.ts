@@ -26,9 +26,10 @@ const withDistantClient = (play: (kv: Kv<string>, sim: SimCluster) => Promise<vo
     await play(await sim.connect(), sim);
   });
 
+/** An update of two keys: increments the first, and stores its old value in the second. */
 const countUp = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
 
-const settled = <T>(call: Promise<T>) => call.catch((error: unknown) => error as KvError);
+const valueOrError = <T>(call: Promise<T>) => call.catch((error: unknown) => error as KvError);
 
 /** Returns the index and error code of each failed call, as one flat list. */
 const failed = async (calls: Promise<unknown>[]) =>
@@ -36,13 +37,16 @@ const failed = async (calls: Promise<unknown>[]) =>
     end instanceof Error ? [n, (end as KvError).code] : [],
   );
 
-/** One key is changed by a compare-and-set, unless `isTransaction`. */
+/** Random keys for a call. A call on one key uses a compare-and-set, unless `isTransaction`. */
 const anyKeys = {
   keys: fc.shuffledSubarray(KEYS, { minLength: 1 }),
   isTransaction: fc.boolean(),
   shareCommit: fc.constantFrom(true, true, true, false),
 };
 
+/**
+ * Applies `update` to each key with `kv.atomic`, and gives the results of both its forms one shape.
+ */
 async function atomic(
   kv: Kv<number[]>,
   {
@@ -101,7 +105,7 @@ describe('calls that share a write', () => {
           const ends = [];
           for (const [n, { ttlMs, keepTtl, ...call }] of calls.entries()) {
             const update = (list: List) => UPDATES[call.update](list, n);
-            ends.push(settled(atomic(kv, call, update, { ttlMs, keepTtl })));
+            ends.push(valueOrError(atomic(kv, call, update, { ttlMs, keepTtl })));
             if (!isConcurrent) await ends.at(-1);
           }
           const results = await Promise.all(ends);
@@ -138,6 +142,7 @@ describe('calls that share a write', () => {
     ...anyKeys,
     connection: fc.nat(1),
     afterMs: fc.nat(60),
+    // What makes the caller stop waiting after `limitMs`.
     limit: fc.constantFrom('none', 'timeout', 'signal'),
     limitMs: fc.integer({ min: 1, max: 300 }),
   });
@@ -162,12 +167,14 @@ describe('calls that share a write', () => {
               signal: stop.signal,
               timeoutMs: call.limit === 'timeout' ? call.limitMs : 20_000,
             };
+            // The lists that the last run of the update saw, one for each key. Each call appends
+            // its index.
             let seen: List[] = [];
             const update = (list: List = []) => (
               (seen = [...seen, list].slice(-call.keys.length)),
               [...list, n]
             );
-            const end = await settled(atomic(kv, call, update, options));
+            const end = await valueOrError(atomic(kv, call, update, options));
             if (!(end instanceof Error)) return { n, call, seen };
             expect(call.limit).not.toBe('none');
             const { result } =
@@ -176,6 +183,8 @@ describe('calls that share a write', () => {
             return result === 'applied' ? { n, call, seen } : [];
           });
           const applied = (await Promise.all(ending)).flat();
+          // Builds the serial order: repeatedly takes a call that saw exactly the current lists. No
+          // applied call may be left over.
           const model = new Map(KEYS.map((key) => [key, [] as number[]]));
           for (;;) {
             const at = applied.findIndex(({ call, seen }) =>
@@ -191,6 +200,8 @@ describe('calls that share a write', () => {
         },
       );
       await fc.assert(law, { seed: 1, numRuns: 40 });
+      // Callers that stopped waiting have met each case: known to have no effect, applied after
+      // all, and sent but with a failed compare-and-set (`lost`).
       expect([...outcomes]).toEqual(expect.arrayContaining(['none', 'applied', 'lost']));
     }),
   );
@@ -238,7 +249,7 @@ describe('calls that share a write', () => {
       const sign = (names = '') => `${names}${user.getStore()}`;
       let inner: Promise<unknown> | undefined;
       const ends = await Promise.all([
-        user.run('a', () => settled(kv.atomic('k', sign, { signal: stop.signal }))),
+        user.run('a', () => valueOrError(kv.atomic('k', sign, { signal: stop.signal }))),
         user.run('b', () => kv.atomic('k', sign)),
         user.run('c', () =>
           kv.atomic('k', (names) => {
@@ -261,9 +272,10 @@ describe('calls that share a write', () => {
   test(
     'are split at the size limit, and only a call that is too large by itself fails',
     withDistantClient(async (kv) => {
+      // A commit holds 1 MiB: two of the first three values, but never the fourth.
       const sizes = [400_000, 400_000, 400_000, 2_000_000, 1, 1];
       const orders = sizes.map((size, n) =>
-        settled(
+        valueOrError(
           kv.atomic(
             ['count', `order/${n}`],
             ([count = '']) => [`${count}${n}`, 'x'.repeat(size)],
@@ -271,8 +283,10 @@ describe('calls that share a write', () => {
           ),
         ),
       );
-      const puts = [1, 2_000_000, 2].map((size) => settled(kv.atomic('k', () => 'x'.repeat(size))));
-      const appends = sizes.map((size) => settled(kv.stream('s').append(['x'.repeat(size)])));
+      const puts = [1, 2_000_000, 2].map((size) =>
+        valueOrError(kv.atomic('k', () => 'x'.repeat(size))),
+      );
+      const appends = sizes.map((size) => valueOrError(kv.stream('s').append(['x'.repeat(size)])));
       expect(await failed(orders)).toEqual([3, 'INVALID_ARGUMENT']);
       expect(await failed(puts)).toEqual([1, 'INVALID_ARGUMENT']);
       expect(await failed(appends)).toEqual([3, 'INVALID_ARGUMENT']);
@@ -283,10 +297,11 @@ describe('calls that share a write', () => {
   test(
     'do not fail because another one names a key that it may not write',
     withDistantClient(async (kv) => {
+      // The second key is reserved for internal use.
       const keys = ['a', Uint8Array.of(0xff, ...Buffer.from('quorate/x')), 'b'];
       const ends = await Promise.all(
         keys.map((key) =>
-          settled(kv.atomic(['count', key], ([count = '']) => [`${count}+`, ''], SHARED)),
+          valueOrError(kv.atomic(['count', key], ([count = '']) => [`${count}+`, ''], SHARED)),
         ),
       );
       expect(ends).toMatchObject([
@@ -311,13 +326,14 @@ describe('calls that share a write', () => {
         },
       ]);
       await Promise.all(upTo(20).map((n) => saga.run(`${n}`, {})));
+      // The 20 runs use only five job ids.
       expect([await sales.length(), (await mails.stats()).waiting]).toEqual([20, 5]);
     }),
   );
 });
 
 describe('calls of all kinds, with any options', () => {
-  /** Options that these calls do not take. A program may pass them all the same. */
+  /** Options that these calls do not take. `used` stands for the version of an earlier write. */
   const anyUnsupportedOptions = fc.record(
     {
       consistency: fc.constant('ONE'),
@@ -369,6 +385,7 @@ describe('calls of all kinds, with any options', () => {
       };
       expect(await play(true)).toEqual(await play(false));
     });
+    // A fixed example: commits whose checks depend on the commits before them.
     const commits = [2, 1, 2].map((number) => ({
       kind: 'commit' as const,
       number,
@@ -416,22 +433,23 @@ describe('calls of all kinds, with any options', () => {
     const withUnavailableKey = (play: (kv: Kv<string>, keys: Keys) => Promise<void>) => () =>
       withSimCluster(5, {}, async (sim) => {
         const kv = await sim.connect();
+        // n4 and n5 fail. `stock` and `order` have no replica on them, and `lost` has two.
         const keys = [0, 0, 2].map((down, at) =>
           upTo(200)
             .map((n) => `${at}/${n}`)
             .find((key) => kv.preferenceOf(key).filter((id) => id >= 'n4').length === down),
         );
-        for (const node of sim.world.nodes.slice(3)) node[fault](false);
+        for (const node of sim.world.nodes.slice(3)) node[fault](/* powerLoss */ false);
         await play(kv, keys as Keys);
       });
 
     test.each([5_000, 1])(
-      'succeed on other keys, although they share a group with a call on that key whose timeout is %i ms',
+      'succeed on other keys, although they share a commit with a call on that key whose timeout is %i ms',
       (timeoutMs) =>
         withUnavailableKey(async (kv, [stock, order, lost]) => {
           const ends = await Promise.all([
-            settled(kv.atomic([stock, order], () => ['1', '1'], SHARED)),
-            settled(kv.atomic([stock, lost], () => ['1', '1'], { ...SHARED, timeoutMs })),
+            valueOrError(kv.atomic([stock, order], () => ['1', '1'], SHARED)),
+            valueOrError(kv.atomic([stock, lost], () => ['1', '1'], { ...SHARED, timeoutMs })),
           ]);
           expect(ends).toMatchObject([{ changed: true }, { outcome: 'none' }]);
         })(),
@@ -442,8 +460,8 @@ describe('calls of all kinds, with any options', () => {
       withUnavailableKey(async (kv, [stock, , lost]) => {
         const sale = () => kv.transaction().check(stock, undefined).put(stock, 'sold');
         const ends = await Promise.all([
-          settled(sale().put(lost, 'order').commit({ timeoutMs: 200 })),
-          settled(sale().commit()),
+          valueOrError(sale().put(lost, 'order').commit({ timeoutMs: 200 })),
+          valueOrError(sale().commit()),
         ]);
         expect(ends).toMatchObject([{ name: 'KvError' }, { committed: true }]);
       }),

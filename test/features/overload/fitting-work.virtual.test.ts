@@ -1,5 +1,10 @@
 // Tests that overload control and hedging do not fail or delay work that the cluster can do.
-// fitting-work.ts explains the mixes.
+//
+// A *mix* is a set of bursts of calls, with a network delay and a fault of n4 and n5. In a burst,
+// the first four callbacks take `slowMs`. `findFailures` runs a mix, and returns its failures as
+// `kind: CODE`, or undefined if the work would not fit into the timeout of 5 s even in sequence.
+//
+// The simulated network numbers its hosts from 0: first the nodes, and then the client.
 
 import { describe, expect, test } from 'vitest';
 import { RequestWindow } from '../../../src/client/requests/request-window.js';
@@ -77,6 +82,7 @@ describe('with the planted defect that', () => {
 test('the callbacks of atomic calls on many keys run for at most one time slice per event loop turn', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
+    // The client's clock. `kernel.fired` counts events, and so identifies the event loop turn.
     const clock = sim.world.clockOf(3);
     let [updatesInTurn, max, currentTurn] = [0, 0, NaN];
     const update = (value = '') => {
@@ -130,11 +136,13 @@ test.each([
     withSimCluster(5, {}, async (sim) => {
       const kv = await sim.connect();
       for (const node of sim.world.nodes.slice(3)) node.pause();
-      const withoutMajority = pickKeys(kv, 'lost', count, false).map((key) =>
-        call(kv, key).catch(String),
+      const withoutMajority = pickKeys(kv, /* prefix */ 'lost', count, /* hasMajority */ false).map(
+        (key) => call(kv, key).catch(String),
       );
       const beganMs = sim.wallMs;
-      await Promise.all(pickKeys(kv, 'well', 10, true).map((key) => call(kv, key)));
+      await Promise.all(
+        pickKeys(kv, /* prefix */ 'well', 10, /* hasMajority */ true).map((key) => call(kv, key)),
+      );
       expect(sim.wallMs - beganMs).toBeLessThan(1_600);
       await Promise.all(withoutMajority);
     }),
@@ -144,6 +152,7 @@ test('a commit fails over from a coordinator that is cut off from its peers, eve
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     const key = 'k'.repeat(DEFAULT_LIMITS.maxKeyBytes);
+    // The receipt names the coordinator that the SDK prefers for this key.
     const { receipt } = await kv.put(key, 'v', { ...LINEARIZABLE, receipt: true });
     const cut = sim.world.nodes.indexOf(sim.machine(receipt?.coordinator as string));
     for (const peer of upTo(3).filter((node) => node !== cut)) {
@@ -180,6 +189,7 @@ test('a burst of commits is hedged one at a time, until the other node has compl
     for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 50);
     sim.machine(receipt?.coordinator as string).pause();
     const commits = upTo(100).map((n) => kv.transaction().put(`${n}`, 'v').commit());
+    // By the time that the first commit ends, only a few of the 100 may have been hedged.
     await Promise.race(commits);
     expect(kv.cluster().hedgedRequests).toBeGreaterThan(0);
     expect(kv.cluster().hedgedRequests).toBeLessThan(20);

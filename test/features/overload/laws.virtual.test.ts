@@ -1,4 +1,13 @@
-// Tests the first three rules of laws.ts. Planted defects show that each check can fail.
+// Tests three rules for where the SDK's calls wait. Planted defects show that each check can fail.
+// Each check runs on three simulated nodes, and returns the violations:
+//
+// - `findLostLeases` holds each kind of lease under a load, and returns the lost kinds, as `job`.
+// - `findOvertakenCalls` makes single calls during a burst, and returns those that waited behind
+//   a later request, as `get`.
+// - `findSteadyLoadProblems` keeps 200 calls running, and reports those that fail or are slow.
+//
+// `withConditions` limits the nodes to `capacity` requests a second, from when the test calls
+// `applyConditions`.
 
 import { describe, expect, test } from 'vitest';
 import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
@@ -30,7 +39,7 @@ describe('other calls on its connection never cost a holder its lease', () => {
   });
 
   test('with the planted defect that renewals share the window of other calls, a lease is lost', async () => {
-    around(RequestState, 'limitsOf', (limitsOf) => limitsOf(false));
+    around(RequestState, 'limitsOf', (limitsOf) => limitsOf(/* keepsLease */ false));
     expect(await findLostLeases(LOADS['a burst of transactions'])).not.toEqual([]);
   });
 
@@ -38,6 +47,7 @@ describe('other calls on its connection never cost a holder its lease', () => {
     const lost = await findLostLeases((kv, sim) => {
       const lastMs = new Map<Renewals, number>();
       around(Renewals, 'renewNow', (renewNow, _, renewals) => {
+        // A period is a third of the lease.
         const dueMs = Math.max((lastMs.get(renewals) ?? 0) + LEASE_MS / 3, sim.wallMs);
         lastMs.set(renewals, dueMs);
         void sim.sleep(dueMs - sim.wallMs).then(renewNow);
@@ -58,7 +68,7 @@ describe('a call of one request never waits for a permit behind a later request'
       const startedMs = request.deadlineMs - (request.callTimeoutMs ?? 0);
       acquirePermit(Object.assign(request, { startedMs }), nowMs);
     });
-    expect(await findOvertakenCalls(0)).toContain('get');
+    expect(await findOvertakenCalls(/* roundTripMs */ 0)).toContain('get');
   });
 });
 
@@ -77,12 +87,13 @@ describe.each([
 
   test('with the planted defect that a fixed number of calls run at a time, the check fails', async () => {
     around(CallLimiter, 'admitMore', () => {});
-    expect(await findSteadyLoadProblems(kind, 100)).not.toEqual([]);
+    expect(await findSteadyLoadProblems(kind, /* roundTripMs */ 100)).not.toEqual([]);
   });
 });
 
 test('a saga keeps its lease while the commit of a step waits behind other calls', () =>
   withConditions({ capacity: 3_000 }, async (kv, sim, applyConditions) => {
+    // The rival would take over the run, and execute its step, if the lease ran out.
     const rival = await sim.connect();
     let rivalSteps = 0;
     rival.saga('s', [{ name: 'only', run: () => void rivalSteps++ }], { leaseMs: 500 }).resume();

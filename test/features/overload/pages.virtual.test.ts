@@ -1,4 +1,7 @@
 // Tests the SDK's page window, which limits the scan pages that a connection has in flight.
+//
+// `collectErrorCodes(count, atOnce, call)` makes `count` calls, and returns their distinct error
+// codes. `withConditions` simulates three nodes, whose round trip applies from `applyConditions`.
 
 import { expect, test } from 'vitest';
 import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
@@ -18,8 +21,11 @@ const scan = (kv: Kv<string>, prefix = 'a/', signal?: AbortSignal) =>
 test('with a round trip of 200 ms, 1,000 scans a second each take less than three round trips', () =>
   withConditions({ roundTripMs: 200 }, async (kv, sim, applyConditions) => {
     applyConditions();
-    const ends = await callAtRate(sim, [kv], 1_000, 3, () => scan(kv));
+    const ends = await callAtRate(sim, [kv], /* perSecond */ 1_000, /* seconds */ 3, () =>
+      scan(kv),
+    );
     expect(ends.filter(({ error }) => error)).toEqual([]);
+    // The window has had two seconds to grow.
     const lastSecond = ends.filter(({ beganMs }) => beganMs > 2_000);
     expect(Math.max(...lastSecond.map(({ beganMs, endedMs }) => endedMs - beganMs))).toBeLessThan(
       600,
@@ -29,13 +35,15 @@ test('with a round trip of 200 ms, 1,000 scans a second each take less than thre
 test('a burst of scans succeeds within two round trips, although it exceeds the initial window', () =>
   withConditions({ roundTripMs: 100 }, async (kv, _, applyConditions) => {
     applyConditions();
-    expect(await collectErrorCodes(200, 200, () => scan(kv.with({ timeoutMs: 190 })))).toEqual([]);
+    expect(await collectErrorCodes(SCANS, SCANS, () => scan(kv.with({ timeoutMs: 190 })))).toEqual(
+      [],
+    );
   }));
 
 test('pages that wait for a permit fail with UNAVAILABLE if no node is reachable', () =>
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
-    for (const node of sim.world.nodes) node.crash(false);
+    for (const node of sim.world.nodes) node.crash(/* powerLoss */ false);
     await sim.sleep(100);
     expect(await collectErrorCodes(SCANS, SCANS, () => scan(kv))).toEqual(['UNAVAILABLE']);
   }));
@@ -61,6 +69,7 @@ test.each(['fail', 'hang'])(
   (fault) =>
     withSimCluster(3, {}, async (sim) => {
       const kv = await sim.connect();
+      // Scans of `lost/` fail with NO_QUORUM, at once or after hanging.
       around(NodeCoordinator, 'page', async (page, given) => {
         const [request] = given;
         if (request.kind !== 'scan' || !String(Buffer.from(request.gte)).startsWith('lost/'))

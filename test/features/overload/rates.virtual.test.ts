@@ -1,5 +1,14 @@
 // Tests the SDK under sustained load and bursts, mostly on one hot key. `HOT_KEY_CALLS` in storm.ts
 // defines the kinds of calls. A call that reduces the stock subtracts 1 from the key `stock`.
+//
+// `orders` update `stock` and a key of their own with `kv.atomic`, and `sharedOrders` add
+// `shareCommit`. `transactions` put both keys without reading, `checks` read `stock` and then
+// commit if it is unchanged, `gauges` add to a counter, and `sagas` place an order in two steps.
+//
+// `callAtRate(sim, connections, perSecond, seconds, call)` starts calls at a fixed rate, and
+// returns each call's error and times, counted from the start.
+// `successesPerSecond(ends, fromMs, toMs)` gives the throughput in a period. Calls have the default
+// timeout of 5 s.
 
 import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
@@ -69,6 +78,7 @@ test.each([
       const [seconds, recoveryMs] = kind === 'sagas' && connections > 1 ? [8, 5_000] : [4, 3_000];
       const overloading = callAtRate(sim, kvs, perSecond, seconds, HOT_KEY_CALLS[kind]);
       await sim.sleep(seconds * 1_000 + recoveryMs);
+      // A light load after the recovery. The offset gives its orders new ids.
       const after = await callAtRate(sim, kvs, 5, 1, (kv, n) => HOT_KEY_CALLS[kind](kv, 1e6 + n));
       expect(
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
@@ -95,6 +105,7 @@ test.each([
   ({ kind, perSecond }) =>
     withDistantClients(1, async (kvs, sim) => {
       const ends = await callAtRate(sim, kvs, perSecond, 7, HOT_KEY_CALLS[kind]);
+      // Only the late calls count, because a queue first has to tell overload from a burst.
       const failed = ends.filter(({ error, beganMs }) => error && beganMs > 4_000);
       const waited = failed.filter(({ beganMs, endedMs }) => endedMs - beganMs > 10);
       expect(waited.length).toBeLessThan(failed.length / 5);
@@ -160,7 +171,9 @@ describe('a burst of stream deletions', () => {
     'is not overtaken by an append during the last step of a long stream',
     withDistantClient(async (kv) => {
       // A deletion removes 64 stream commits per step, so this one takes two steps.
-      const [stream] = (await createStreams(kv, 1, 68)) as [ReturnType<typeof kv.stream>];
+      const [stream] = (await createStreams(kv, 1, /* commits */ 68)) as [
+        ReturnType<typeof kv.stream>,
+      ];
       let [steps, appending] = [0, undefined as Promise<unknown> | undefined];
       around(CommitLog, 'findLast', (findLast, given) => {
         if (++steps === 2) appending = stream.append(['new']);
@@ -175,7 +188,7 @@ describe('a burst of stream deletions', () => {
     'deletes long streams, although each is deleted twice',
     withDistantClient(async (kv) => {
       // More streams than the 64 deletions that start at once, each too long for one step.
-      const streams = await createStreams(kv, 80, 66);
+      const streams = await createStreams(kv, 80, /* commits */ 66);
       await Promise.all([...streams, ...streams].map((stream) => stream.delete()));
       expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
     }),
@@ -185,7 +198,7 @@ describe('a burst of stream deletions', () => {
     'ends within two timeouts if no node responds, and at once if it is canceled',
     withDistantClient(async (kv, sim) => {
       const streams = await createStreams(kv, 200);
-      for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
+      for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(/* powerLoss */ false);
       const codes: string[] = [];
       const controller = new AbortController();
       for (const [n, stream] of streams.entries())
@@ -276,6 +289,7 @@ describe('3,000 concurrent', () => {
       const calls = upTo(3_000).map((n) =>
         HOT_KEY_CALLS.atomic(kvs[n % connections] as Kv<string>),
       );
+      // The calls return the stocks -1 to -3,000, which this maps to 0 to 2,999.
       const values = (await Promise.all(calls)).map(({ value }) => -Number(value) - 1);
       expect(values.sort((a, b) => a - b)).toEqual(upTo(3_000));
     }),
@@ -304,6 +318,7 @@ test(
       await sim.sleep(runId === '0' ? 100 : 20_000);
       running--;
     };
+    // Run 2 starts when the quick run 0 ends. Run 3 finds no room within its timeout.
     const saga = kv.saga('s', [{ name: 'slow', run }], { concurrency: 2 });
     const ends = await Promise.all(
       upTo(4).map((n) => saga.run(`${n}`, {}).catch((error: unknown) => error)),
@@ -354,6 +369,7 @@ test(
     }
     // A session is stored 2 s longer than its cookie, so most rounds need no write.
     expect(ends.size).toBeLessThanOrEqual(3);
+    // A shorter cookie shortens the session, and concurrent requests do not revive a destroyed one.
     await call('touch', { cookie: { maxAge: 1_000, originalMaxAge: 1_000 } });
     expect((await kv.getEntry('sess/id'))?.expiresAtMs).toBeLessThan(sim.wallMs + 1_100);
     await Promise.all([...upTo(200).map(request), sim.sleep(100).then(() => call('destroy'))]);

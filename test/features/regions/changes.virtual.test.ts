@@ -1,3 +1,8 @@
+// Membership changes across regions. `inRegions(count, scene)` simulates that many distant regions
+// of three nodes: n1 to n3 in the east, n4 to n6 in the west, and n7 to n9 in the north. By
+// default, every node is a replica. `underLoad` writes and reads from the east while its callback
+// runs, and returns failed requests and stale reads as `problems`. `replicating` sets the
+// replication factor.
 import { expect, test, vi } from 'vitest';
 import { Rebuild } from '../../../src/maintenance/bootstrap/rebuild.js';
 import {
@@ -25,7 +30,7 @@ test.each(['QUORUM', 'LOCAL_QUORUM'] as const)(
     ),
 );
 
-test('a region is added beside one of four nodes, and retired, one replica at a time', () =>
+test('no request fails while a second region joins a region of four nodes, and leaves again, one replica at a time', () =>
   withChangingCluster({ zones: ['east', 'east', 'east', 'east'], spares: 3 }, async (sim) => {
     const west = ['n5', 'n6', 'n7'];
     const { problems } = await underLoad(sim, 'LOCAL_QUORUM', async () => {
@@ -61,8 +66,9 @@ test.each([6, 5])(
 test('of three regions, a lost one is removed without a rescue', () =>
   inRegions(3, async (sim) => {
     const north = ['n7', 'n8', 'n9'];
-    for (const id of north) sim.machine(id).crash(true);
-    for (const [at, id] of north.entries()) await sim.change(removing(id, ...north.slice(at)));
+    for (const id of north) sim.machine(id).crash(/* powerLoss */ true);
+    for (const [at, id] of north.entries())
+      await sim.change(removing(id, /* dead */ ...north.slice(at)));
     expect(sim.list.members).toHaveLength(6);
   }));
 
@@ -72,10 +78,13 @@ test('during the rescue of one of two regions, reads find a QUORUM write that ha
   inRegions(2, async (sim) => {
     const kv = await sim.connect();
     const lost = ['n4', 'n5', 'n6'];
+    // Each key is on a majority: one eastern node and the whole west. The prefix says how the key
+    // is read later: by a get, by the Paxos round of a compare-and-set, or by a scan.
     for (const [at, key] of ['get', 'round', 'scan'].flatMap(keysOf).entries())
       await sim.store([`n${1 + (at % 3)}`, ...lost], key, 'kept');
-    for (const id of lost) sim.machine(id).crash(true);
+    for (const id of lost) sim.machine(id).crash(/* powerLoss */ true);
     await sim.sleep(1_000);
+    // Keeps the survivors from comparing their records, so that the rescue stays unfinished.
     for (const id of ['n2', 'n3'])
       sim.node(id).reconfiguration.finalSync.run = async () => ({ blocked: 'it is slow' });
     await sim.switchTo({ kind: 'rescue', lost, absent: [] });

@@ -1,5 +1,8 @@
 // More than five replicas need the feature `nine-replicas`. Once a data folder requires that
 // feature, an earlier release refuses to open it.
+//
+// In the simulated cluster, n1 to n3 are members. `replicating` sets the replication factor.
+// `sim.begin` starts a change, and `sim.change` also waits for its end.
 
 import { expect, test } from 'vitest';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
@@ -14,13 +17,14 @@ import {
 const FEATURE = 'nine-replicas';
 const EARLIER = KNOWN_FEATURES.filter((name) => name !== FEATURE);
 
+/** Restarts a node as a release that knows these features. */
 async function restartWith(
   sim: ChangingCluster,
   id: string,
   knows: readonly string[],
 ): Promise<void> {
   const machine = sim.machine(id);
-  machine.crash(false);
+  machine.crash(/* powerLoss */ false);
   machine.knows = knows;
   machine.start();
   await sim.sleep(3_000);
@@ -37,7 +41,7 @@ test('finalizing, five replicas and a dry run with six all leave a downgrade pos
   withChangingCluster({ spares: 0 }, async (sim) => {
     await sim.node('n1').finalizer.finalize([], sim.deadlineOn('n1'));
     await sim.change(replicating(5));
-    await sim.node('n1').members.begin(replicating(6), sim.deadlineOn('n1'), true);
+    await sim.node('n1').members.begin(replicating(6), sim.deadlineOn('n1'), /* dryRun */ true);
     expect(upgradedFolders(sim)).toEqual([]);
   }));
 
@@ -56,13 +60,13 @@ test('six replicas are refused until every member has been upgraded', () =>
 
 test('a member that is down must be declared absent, and catches up later', () =>
   withChangingCluster({ spares: 0 }, async (sim) => {
-    sim.machine('n3').crash(false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await sim.sleep(1_000);
     await expect(sim.begin(replicating(6))).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       outcome: 'none',
     });
-    await sim.change(replicating(6, 'n3'));
+    await sim.change(replicating(6, /* absent */ 'n3'));
     await restartWith(sim, 'n3', KNOWN_FEATURES);
     expect(upgradedFolders(sim)).toEqual(['n1', 'n2', 'n3']);
   }));

@@ -1,3 +1,7 @@
+// Requests at the LOCAL levels must not depend on other regions. `inRegions` simulates distant
+// regions of three nodes, with n1 to n3 and the client in the east. `underLoad` writes and reads
+// while its callback runs, and returns failed requests and stale reads as `problems`. "The link" is
+// the network between the east and the other regions, which `cutRegion` cuts.
 import { describe, expect, test } from 'vitest';
 import type { ChangingCluster } from '../membership/changing-cluster.js';
 import { lawsOf } from '../../sim/check/laws.js';
@@ -8,7 +12,7 @@ import { inRegions, underLoad } from './stage.js';
 
 async function restartInTurn(sim: ChangingCluster, ids: readonly string[]): Promise<void> {
   for (const id of ids) {
-    sim.machine(id).stop(100);
+    sim.machine(id).stop(/* graceMs */ 100);
     await sim.sleep(500);
     sim.machine(id).start();
     await sim.until(() => sim.serves(id));
@@ -26,7 +30,8 @@ const EVENTS: Record<string, (sim: ChangingCluster) => Promise<void>> = {
     await sim.sleep(3_000);
   },
   'the loss of all other regions and of one local node': async (sim) => {
-    for (const node of sim.world.nodes.slice(2)) node.crash(true);
+    // Only n1 and n2 survive.
+    for (const node of sim.world.nodes.slice(2)) node.crash(/* powerLoss */ true);
     await sim.sleep(6_000);
   },
   'the rebuild of a local node': async (sim) => {
@@ -80,7 +85,7 @@ describe.each([
     }));
 });
 
-test('the checker finds stale reads if LOCAL_ONE is judged as LOCAL_QUORUM', async () => {
+test('the checker of the random simulation finds stale reads if LOCAL_ONE is judged as LOCAL_QUORUM', async () => {
   const { violations } = await run({
     seed: 1,
     faults: ['isolate', 'cut'],
@@ -89,5 +94,6 @@ test('the checker finds stale reads if LOCAL_ONE is judged as LOCAL_QUORUM', asy
     shape: { ...regionalShape(2), thinkMs: 20, faultGapMs: 150 },
     countAs: (level) => (level === 'LOCAL_ONE' ? 'LOCAL_QUORUM' : level),
   });
+  // `fresh-reads` is the check that a read sees every write that was acknowledged before it.
   expect(lawsOf(violations)).toEqual(['fresh-reads']);
 });

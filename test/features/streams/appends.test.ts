@@ -1,4 +1,9 @@
 // Tests appends that race with trims and with each other, against a simulated cluster.
+//
+// Each append stores its events as one *commit*, under `stream/NAME/#at/POSITION`. A trim replaces
+// a commit with an empty placeholder, and records the trim point under `#at-oldest`.
+// `appendCommits(stream, 1, 3)` makes appends of one and three events, numbered from 0. `setClocks`
+// moves all clocks ahead.
 
 import fc from 'fast-check';
 import { describe, expect, test, vi } from 'vitest';
@@ -23,6 +28,10 @@ const APPENDS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
     kv.transaction().append(kv.stream('s'), ['late']).commit(),
 };
 
+/**
+ * A client whose writes of commits are held until `release`. Its calls for `unreachableKey` are
+ * lost.
+ */
 const delayedClient = (sim: SimCluster, unreachableKey?: string) =>
   startHeldClient(sim, (call) => writesKey(call, '#at/'), unreachableKey);
 
@@ -48,6 +57,7 @@ describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) =
         await delayed.untilHeld();
         await overtake(kv);
         setClocks(sim, aheadMs);
+        // Gives the nodes time to adjust to a jump of the clocks.
         await sim.sleep(aheadMs && 3_000);
         delayed.release();
         await appending;
@@ -82,6 +92,8 @@ test('an append scans no more keys after the deletion of a long stream than of a
     for (const length of [100, 2_500]) {
       const [name, prefix] = [`s${length}`, `stream/s${length}/#`];
       const keys = upTo(length).map((n) => `${prefix}at/${`${n}`.padStart(16, '0')}`);
+      // Leaves the tombstones of a deleted stream. The test then sums the limits of an append's
+      // scans.
       await kv.batch(keys.map((key) => ({ type: 'delete', key })));
       await appendCommits(kv.stream(name), 1, 3, 1, 1);
       const fresh = await sim.connect();
@@ -117,6 +129,7 @@ test.each(Object.entries(APPENDS_WITH_EXPECTED))(
         vi.spyOn(link, 'fetchPage'),
         vi.spyOn(link, 'send'),
       ]);
+      // The calls expect the lengths 3, 2, 1, 3, and so on. Only the first can succeed.
       const results = await Promise.all(upTo(200).map((n) => append(kv, 3 - (n % 3), n)));
       expect(results).toEqual(upTo(200).map((n) => n === 0));
       expect(spies.reduce((sum, spy) => sum + spy.mock.calls.length, 0)).toBeLessThan(10);

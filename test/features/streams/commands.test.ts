@@ -1,9 +1,12 @@
+// `kvctl stream` and `kvctl consumer` against a real test store. `appendCommits(stream, 2, 2)`
+// makes two appends of two events each, numbered from 0.
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { kvctl } from '../../support/kvctl.js';
 import { appendCommits } from './helpers.js';
 
+/** A timeout that even a busy machine does not reach. */
 const PATIENT = { timeoutMs: 40_000 };
 let store: TestStore;
 beforeAll(async () => void (store = await startTestStore()));
@@ -46,10 +49,12 @@ test('kvctl consumer shows the lag and the last error, and removes only a stoppe
     code: EXIT.overLimit,
     json: [{ consumer: 'mail', prefix: 'issue/', lag: 2, missed: 0, failing: 1, lastError }],
   });
+  // The first row must not expose the internal field `start`.
   expect(status?.json).not.toHaveProperty('0.start');
   expect(refused?.stderr).toContain('is running');
   await consumer.stop();
   expect((await run('consumer remove mail')).json).toEqual({ removed: 'mail' });
   expect((await run('consumer status mail')).code).toBe(EXIT.notFound);
+  // The removal has deleted the checkpoint, so all three events are pending again.
   expect(await consumer.status()).toMatchObject({ lag: 3, failing: 0 });
 });

@@ -1,4 +1,13 @@
 // Tests `consume` against a simulated cluster. Times are virtual.
+//
+// A consumer calls either `handle`, or `apply`, whose `tx` commits together with the checkpoint.
+// `appendCommits(stream, 1, 3)` makes appends of one and three events, numbered from 0.
+// `waitForLag` waits until a consumer has that many events left, by default none. `sim.until`
+// returns the milliseconds that it waited. The callback of `startClient` sees each call of that
+// client, and drops it unless it calls `link.send`.
+//
+// A stream's events are stored under `stream/NAME/#at/POSITION`, and a checkpoint under
+// `stream/NAME/#consumer/CONSUMER`. A consumer's lock and settings are under `consumer/CONSUMER/#`.
 
 import * as v from 'valibot';
 import { describe, expect, test, vi } from 'vitest';
@@ -37,7 +46,7 @@ test('a consumer gets the old and new events of its own streams, and another con
     expect(seen).toEqual(['issue/1@0', 'issue/1@1', 'issue/1@2']);
   }));
 
-test('an idle consumer neither scans nor reads', () =>
+test('an idle consumer only renews its lock, and still notices a new stream', () =>
   withThreeNodes(async (_, sim) => {
     const keys: string[] = [];
     const { kv } = await startClient(sim, 'idle', (call, link) => {
@@ -69,7 +78,7 @@ describe('apply', () => {
           if (position === 2) await consumer.stop();
         },
       });
-      await waitForLag(sim, consumer, 1);
+      await waitForLag(sim, consumer, /* lag */ 1);
       expect(await kv.getMany(['model/2', 'model/3'])).toEqual(['2', undefined]);
     }));
 
@@ -98,8 +107,9 @@ describe('apply', () => {
           tx.put('sum', `${Number((await tx.get('sum')) ?? 0) + event}`),
         onError,
       });
-      await waitForLag(sim, consumer, 2);
+      await waitForLag(sim, consumer, /* lag */ 2);
       await sim.until(() => onError.mock.calls.length > 1);
+      // 1 + 2 + 10 + 20. After the redaction, 3 and 4 are added.
       expect(await kv.get('sum')).toBe('33');
       const at = { stream: 'bad', position: 2 };
       expect(onError).toHaveBeenLastCalledWith(expect.any(Error), at);
@@ -127,6 +137,7 @@ test('many streams that fail slowly do not delay a healthy one', () =>
       },
       onError() {},
     });
+    // By now, all six bad streams have failed, and are being retried.
     await sim.until(() => seen.length > 8);
     await appendCommits(kv.stream('good'), 1);
     expect(await sim.until(() => seen.includes('good@0'))).toBeLessThan(100);
@@ -152,12 +163,14 @@ test('a consumer reports trimmed events once, and continues after them', () =>
       { stream: 'part', position: 0, oldest: 3 },
       { stream: 'whole', position: 0, oldest: 2 },
     ]);
+    // Three events of `part`, and two of `whole`.
     expect(await consumer.status()).toMatchObject({ missed: 5, failing: 0 });
   }));
 
 test('a consumer continues after the gap that an interrupted trim has left', () =>
   withThreeNodes(async (kv, sim) => {
     await appendCommits(kv.stream('s'), 1, 1, 1, 1);
+    // The trim removes positions 1 and 2, but its write to position 0 is lost.
     const { kv: crashing } = await startClient(sim, 'crashing', (call, link) => {
       if (!writesKey(call, '#at/0000000000000000')) link.send(call);
     });
@@ -196,6 +209,7 @@ test('the backoff starts over after each event that succeeds', () =>
       handle: () => calls++ % 2 === 1 || Promise.reject(new Error('busy')),
       onError() {},
     });
+    // Each of the ten events fails once. A backoff that kept growing would take much longer.
     expect(await sim.until(() => calls === 20)).toBeLessThan(3_000);
   }));
 
@@ -206,6 +220,7 @@ test('instances with overlapping prefixes share their progress', () =>
     await using first = kv.streams('a').consume('c', { handle });
     await using _ = (await sim.connect()).streams('ab').consume('c', { handle });
     await waitForLag(sim, first);
+    // The instances hold different locks, so each may handle each of the three events once.
     expect(handle.mock.calls.length).toBeLessThanOrEqual(6);
   }));
 
@@ -216,6 +231,7 @@ test('a single instance that regains its lock repeats a call that still hangs', 
     const options = { handle, concurrency: 1, leaseMs: 300, onError() {} };
     await using consumer = kv.stream('s').consume('c', options);
     await sim.until(() => handle.mock.calls.length > 0);
+    // Makes the consumer lose its lock.
     await kv.deletePrefix('consumer/c/#lock/');
     await waitForLag(sim, consumer);
     expect(handle).toHaveBeenCalledTimes(2);
@@ -283,6 +299,8 @@ describe("from: 'now'", () => {
     (from) =>
       withThreeNodes(async (kv, sim) => {
         await kv.stream('user/1').append([0]);
+        // Writes the keys that 0.9.0 stored for a consumer that started `from: 'now'` at this
+        // version.
         const { version } = await kv.put('moment', '');
         await kv.putMany([
           ['consumer/c/#start', JSON.stringify({ after: formatVersion(version) })],
@@ -327,9 +345,10 @@ describe("from: 'now'", () => {
         const { kv: lazy } = await startClient(
           sim,
           'lazy',
-          undefined,
-          undefined,
-          undefined,
+          /* send */ undefined,
+          /* host */ undefined,
+          /* timeOf */ undefined,
+          // Returns the client before it has connected.
           createClientThrough,
         );
         const handle = vi.fn();
@@ -378,7 +397,7 @@ test('a handler may stop its own consumer, and bad options are refused at once',
   withThreeNodes(async (kv, sim) => {
     await appendCommits(kv.stream('s'), 3);
     const consumer: Consumer = kv.stream('s').consume('c', { handle: () => consumer.stop() });
-    await waitForLag(sim, consumer, 2);
+    await waitForLag(sim, consumer, /* lag */ 2);
     const apply = vi.fn();
     for (const options of [{}, { apply, handle: apply }, { apply, concurrency: 0 }])
       expect(() => kv.streams('').consume('c', options)).toThrow(/^(options|concurrency): /);

@@ -1,5 +1,9 @@
 // Each event has a cursor, from which a later read can continue. Unlike a position, a cursor is
 // refused if the stream was deleted and created again.
+//
+// Each append stores its events as one *commit*, under `stream/NAME/#at/POSITION`. A commit's life
+// id tells a stream from an earlier one of the same name. `appendCommits(stream, 2, 2)` makes two
+// appends of two events each, numbered from 0.
 
 import { describe, expect, test, vi } from 'vitest';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
@@ -41,6 +45,7 @@ describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, wr
       await write(kv);
       const stream = kv.stream<number>('s');
       const cursors = await cursorsOf(kv);
+      // Rewrites the event at position 3 with the same value.
       await stream.redact(3, 3);
       for (const [position, cursor] of cursors.entries()) {
         expect(await eventsOf(stream.read({ cursor }))).toEqual(upTo(6).slice(position + 1));
@@ -96,6 +101,8 @@ test('a cursor costs no more lookups than a position, and is not in the JSON of 
     using findAt = vi.spyOn(CommitLog.prototype, 'findAt');
     using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
     await all(kv.stream('s').read({ cursor: event?.cursor }));
+    // A read from a position also makes just this one lookup, of the commit that holds the
+    // position.
     expect([findAt.mock.calls.length, findLast.mock.calls.length]).toEqual([1, 0]);
   }));
 

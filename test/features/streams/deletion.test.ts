@@ -1,6 +1,13 @@
 // Tests the deletion of streams, mostly while consumers run. A *life* of a stream lasts from its
 // first append to its deletion. The next life has the same name and starts at position 0 again, so
 // a consumer must not apply its old checkpoint to it.
+//
+// Each append stores its events as one *commit*, under `stream/NAME/#at/POSITION`, with the id of
+// its life. A consumer's checkpoint is under `stream/NAME/#consumer/CONSUMER`.
+// `appendCommits(stream, 1, 3)` makes appends of one and three events, numbered from 0.
+// `startHeldClient` starts a client whose matching calls are held until `release`. `waitForLag`
+// waits until a consumer has caught up, and `sim.until` returns the virtual milliseconds that it
+// waited.
 
 import { describe, expect, test, vi } from 'vitest';
 import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
@@ -93,6 +100,7 @@ test('a checkpoint that is left from a deleted stream is ignored, and the new ev
     const first = start();
     await waitForLag(sim, first);
     await first.stop();
+    // Deletes the commits, but not the checkpoint.
     await kv.deletePrefix('stream/s/#at');
     await appendCommits(kv.stream('s'), 2);
     expect(await first.status()).toMatchObject({ lag: 2 });
@@ -176,6 +184,7 @@ describe('stream.delete', () => {
       await kv.stream('s').append(['a']);
       await kv.stream('s').append(['b']);
       const log = new CommitLog(viewOf(kv), 's');
+      // What the consumer's next three scans for the last commit will find, although it is deleted.
       const commits = [await log.get(1), await log.get(0), await log.get(0)];
       await kv.stream('s').delete();
       await kv.stream('s').saveSnapshot({ state: 'makes the consumer list the stream', length: 0 });
@@ -188,7 +197,7 @@ describe('stream.delete', () => {
       expect(await kv.get('model')).toBeUndefined();
     }));
 
-  test('does not delete an append that arrives between its steps', () =>
+  test('stops with REFUSED, and keeps the new event, if an append arrives between its steps', () =>
     withThreeNodes(async (kv) => {
       const stream = kv.stream<number>('s');
       // One step deletes 64 commits, so this deletion takes two.
@@ -231,6 +240,7 @@ describe('stream.delete', () => {
     withThreeNodes(async (kv, sim) => {
       const stream = kv.stream<number>('s');
       await appendCommits(stream, 1, 1, 1, 1);
+      // The deletion times out, because its call for the commit at position 2 is never released.
       const slow = await startHeldClient(sim, (call) => Buffer.from(call.key).includes('0002'));
       await expect(slow.kv.stream('s').delete()).rejects.toMatchObject({ outcome: 'unknown' });
       await stream.append([4]);
@@ -288,6 +298,7 @@ test.each([false, true])(
   (reverse) =>
     withThreeNodes(async (kv) => {
       await appendCommits(kv.stream('s'), 1, 1, 1);
+      // Deletes only the first commit, so that the append starts a new life before two old commits.
       await kv.delete('stream/s/#at/0000000000000000');
       await kv.stream('s').append([0], { expected: 0 });
       await expect(all(kv.stream('s').read({ reverse }))).rejects.toThrow('created again');

@@ -1,6 +1,10 @@
 // A consumer's delivery reads the checkpoint and the stream's last commit concurrently, and then
 // writes the checkpoint without reading it again. These tests check that this saves requests, and
 // that an outdated read repeats no event.
+//
+// Each append stores its events as one *commit*, under `stream/NAME/#at/POSITION`.
+// `appendCommits(stream, 2)` makes one append of two events. `waitForLag` waits until a consumer
+// has caught up. `startHeldClient` starts a client whose matching calls are held until `release`.
 
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -20,6 +24,7 @@ async function appendToModel({ event }: ConsumedEvent<unknown>, tx: TransactionC
 
 test.each([
   // The first delivery also creates the checkpoint (put), and rereads the last commit (get).
+  // Here, `commit` is a transaction's request. `handle` puts the checkpoint once for each event.
   { kind: 'apply', first: 'scan get put get commit', later: 'scan get commit' },
   { kind: 'handle', first: 'scan get put get put put', later: 'scan get put put' },
 ])('a delivery of two events to $kind reads the checkpoint once', ({ kind, first, later }) =>
@@ -80,6 +85,7 @@ test.each(['nothing', 'an earlier commit', 'a commit of a deleted stream'])(
 test('apply has no effect if another instance has moved the checkpoint since it was read', () =>
   withThreeNodes(async (kv, sim) => {
     await kv.stream('s').append(['a']);
+    // Holds the delivery after it has read the checkpoint, while it rereads the last commit.
     const slow = await startHeldClient(sim, ({ kind, key }) => {
       return kind === 'get' && Buffer.from(key).includes('#at/');
     });
@@ -111,6 +117,7 @@ describe('handle', () => {
       await waitForLag(sim, consumer);
       const { connection, linearizablePlan } = viewOf(kv);
       const record = await readRecord(connection, Buffer.from(CHECKPOINT), linearizablePlan);
+      // The size in bytes. An entry for each of the 60 checkpoint writes would take more.
       expect(record?.dedupTable?.length).toBeLessThan(200);
     }));
 });

@@ -1,6 +1,11 @@
 // Tests appends that are in flight while their stream is deleted, and are stored afterward. The
 // commit of such an append is *stale* if the stream has been created again, and readers must skip
 // it. Otherwise it is *orphaned*, and the stream looks as if it was trimmed up to that commit.
+//
+// A *commit* is the key `stream/NAME/#at/POSITION` that holds the events of one append, and the
+// life id of its stream. The trim point is under `#at-oldest`. `appendCommits(stream, 2, 1)` makes
+// appends of two events and one event, numbered from 0. `startHeldClient` starts a client whose
+// matching calls are held until `release`, and `waitForLag` waits until a consumer has caught up.
 
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -109,12 +114,13 @@ describe.each(WRITES)('%s that is stored after a deletion', (_, write) => {
   test('becomes the only event of the stream, and later appends follow it', () =>
     withThreeNodes(async (kv, sim) => {
       await appendAcrossDeletion(kv, sim, [], write);
-      await expectEvents(kv, ['late'], 3);
+      await expectEvents(kv, ['late'], /* oldest */ 3);
       await expect(all(kv.stream('s').read({ from: 0 }))).rejects.toThrow(StreamTrimmedError);
       await write(kv, 'next');
+      // A current append records the trim point of an orphaned commit. That of 0.10.0 does not.
       if (write === appendUnchecked) await kv.stream('s').trim({ before: 3 });
       expect(await kv.stream('s').append([0], { expected: 0 })).toMatchObject({ appended: false });
-      await expectEvents(kv, ['late', 'next'], 3);
+      await expectEvents(kv, ['late', 'next'], /* oldest */ 3);
     }));
 
   // Position 3 is after a gap, at the end, inside the last commit, or inside an earlier commit.
@@ -145,13 +151,14 @@ test('a stale commit is skipped even if the new stream was created after it, or 
     await appendCommits(kv.stream('s'), 1, 1);
     await kv.stream('s').trim({ keepLast: 1 });
     await finishWrite();
-    await expectEvents(kv, [1], 1);
+    await expectEvents(kv, [1], /* oldest */ 1);
     await append(kv, 'next');
-    await expectEvents(kv, [1, 'next'], 1);
+    await expectEvents(kv, [1, 'next'], /* oldest */ 1);
   }));
 
 test('a stale commit is skipped even if it fills a whole page of a scan', () =>
   withThreeNodes(async (kv, sim) => {
+    // The event is almost 1 MiB.
     await appendAcrossDeletion(kv, sim, [1], (slow) => append(slow, 'x'.repeat(1_048_000)));
     await append(kv, 'next');
     await expectEvents(kv, [0, 'next']);
@@ -165,6 +172,7 @@ test('an append moves a stale commit away even if that is too large for a transa
   await kv.put(keyAt(3), late);
   await append(kv, 'next');
   expect(await eventsOf(kv.stream('s').read())).toEqual([0, 'next']);
+  // A stale commit is moved to this key, which is named after the position at which it ends.
   expect(await kv.get(`stream/s/#consumer/#${formatSortable(4)}`)).toBe(late);
 });
 
@@ -173,6 +181,8 @@ test.each(WRITES.slice(0, 3))(
   (_, write) =>
     withThreeNodes(async (kv, sim) => {
       await appendAcrossDeletion(kv, sim, []);
+      // The repair is the write of the trim point. From then on, no response reaches the client,
+      // whose host number is `shape.nodes`.
       const { network, nodes, shape } = sim.world;
       const client = await startClient(sim, 'c', (call, link) => {
         link.send(call);
@@ -182,7 +192,7 @@ test.each(WRITES.slice(0, 3))(
       const failure = { code: 'TIMED_OUT', outcome: 'none', requestId: undefined };
       await expect(write(client.kv, 'next')).rejects.toMatchObject(failure);
       for (const { host } of nodes) network.uncut(host, shape.nodes);
-      await expectEvents(kv, ['late'], 3);
+      await expectEvents(kv, ['late'], /* oldest */ 3);
     }),
 );
 
@@ -241,6 +251,7 @@ test.each([false, true])(
       await finishWrite();
       await append(kv, 'last');
       expect(await eventsOf(kv.stream('s').read({ from: 4 }))).toEqual(['old', 'last']);
+      // The old append has left a gap before position 4, which a read from the start reports.
       await expect(all(kv.stream('s').read())).rejects.toThrow('was deleted');
     }),
 );
@@ -365,7 +376,7 @@ test.each(upTo(Number(process.env['LATE_APPEND_SEEDS'] ?? 6)))(
             link.send(call);
             if (n !== 3 || !isWrite) return;
             await sim.sleep(random.below(3));
-            process.kill(false);
+            process.kill(/* lostInFlight */ false);
             hasCrashed = true;
           })();
         });

@@ -1,5 +1,10 @@
 // Runs the randomized checks of laws.ts. Three tests plant a defect by rewriting the SDK's calls,
 // to show that the checks can fail.
+//
+// Each check runs clients against a simulated cluster with faults, and returns the violations.
+// `checkTrimmedAppends` checks `positions-unique`: no position is acknowledged twice.
+// `checkConsumers` checks `applied-once`: each event is applied once and in order. The option
+// `send` intercepts each call of the clients.
 
 import { expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -31,6 +36,10 @@ test.each(SEEDS)(
   },
 );
 
+/**
+ * A trim replaces a stream commit with an expiring placeholder, which keeps a delayed append from
+ * taking its position. This sends a delete instead.
+ */
 const deleteInsteadOfPlaceholder: StreamRun['send'] = (call, link) => {
   const fields = call.kind === 'put' ? decodeRecord(call.record) : undefined;
   if (fields?.expiresAtMs === undefined) return link.send(call);
@@ -43,6 +52,7 @@ test('with the planted defect that a trim leaves no placeholders, the check posi
   expect(await checkTrimmedAppends({ seed: 1, send: deleteInsteadOfPlaceholder })).not.toEqual([]);
 });
 
+/** Removes the check of the consumer's checkpoint from each transaction. */
 const skipCheckpointCheck: StreamRun['send'] = (call, link) => {
   const body = call.kind === 'commit' ? decodeTransaction(call.key, call.record) : undefined;
   if (body === undefined) return link.send(call);
@@ -58,6 +68,7 @@ test('with the planted defect that commits ignore the checkpoint, the check appl
   expect(await checkConsumers({ seed: 1, send: skipCheckpointCheck })).not.toEqual([]);
 });
 
+/** Gives all stream commits the same life id, so that a recreated stream looks like the old one. */
 const reuseLife: StreamRun['send'] = (call, link) => {
   const fields = call.kind === 'put' && writesKey(call, '#at/') && decodeRecord(call.record);
   if (!fields) return link.send(call);

@@ -1,5 +1,9 @@
 // Tests reads during which the stream is deleted or trimmed. A read must fail rather than end early
 // or continue with the events of a new stream of the same name.
+//
+// A *commit* is the key `stream/NAME/#at/POSITION` that holds the events of one append. Release
+// 0.8.0 wrote commits without the life id that tells two streams of one name apart.
+// `appendCommits(stream, 1, 1)` makes two appends of one event each.
 
 import { describe, expect, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
@@ -10,7 +14,8 @@ import { all, upTo } from '../../support/shared-store.js';
 import { eventsOf, appendCommits, startHeldClient, withThreeNodes, writesKey } from './helpers.js';
 
 /**
- * More than the four commits that a reader starts with: two pages, as the SDK fetches one ahead.
+ * The number of commits in a stream. A reader starts with two pages of two commits, because the SDK
+ * fetches one page ahead. The stream must be longer, so that the reader has to fetch again.
  */
 const LENGTH = 7;
 
@@ -115,6 +120,7 @@ test('a reverse read does not apply the trim point of a deleted stream to the ne
 test('a deletion trims the first commit before it deletes the last, so no reader sees a shorter stream', () =>
   withThreeNodes(async (kv, sim) => {
     await appendCommits(kv.stream('s'), 1, 1);
+    // Holds the deletion at its final transaction, which is the one that deletes the snapshot too.
     const slow = await startHeldClient(sim, (call) => writesKey(call, '#snapshot/'));
     const deleting = slow.kv.stream('s').delete();
     await slow.untilHeld();

@@ -1,5 +1,11 @@
 // Tests trims and redactions, and how reads, schemas and listings behave on trimmed streams. The
 // cluster is simulated.
+//
+// A *commit* is the key `stream/NAME/#at/POSITION` that holds the events of one append. A trim
+// replaces a commit with an empty placeholder, which expires after an hour, except at position 0.
+// `appendCommits(stream, 1, 3)` makes appends of one and three events, numbered from 0. `setClocks`
+// moves all clocks ahead, and the sleep after it lets the nodes adjust. The callback of
+// `startClient` sees each call of that client, and drops it unless it calls `link.send`.
 
 import fc from 'fast-check';
 import * as v from 'valibot';
@@ -9,6 +15,7 @@ import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
 import { eventsOf, appendCommits, withThreeNodes, setClocks, writesKey } from './helpers.js';
 
+/** The error of a call that names a position before `oldest`. */
 const trimmedTo = (oldest: number) => ({ ...INVALID, oldest, name: 'KvError' });
 
 test('after random appends and trims, a stream reads like an array without its first items', () =>
@@ -85,6 +92,7 @@ describe('a trim', () => {
       expect(await stream.append([9], { expected: 2 })).toEqual({ appended: false, length: 5 });
       expect(await stream.trim({ keepLast: 100 })).toEqual({ removed: 0, oldest: 4 });
       const values = (await all(kv.scan({ prefix: 'stream/s/#at/' }))).map(({ value }) => value);
+      // Three placeholders, and the last commit, in which a 0 has replaced the trimmed event 3.
       expect(values).toEqual(['', '', '', expect.stringContaining('[0,4]')]);
     }));
 
@@ -101,6 +109,8 @@ describe('a trim', () => {
           }),
         ),
       );
+      // The commit at position 1 holds the events 1 to 3. One trim cuts it, and the other removes
+      // it.
       const cut = cutting?.kv.stream('s').trim({ before: 2 });
       await sim.until(() => held.length === 1);
       const removal = removing?.kv.stream('s').trim({ before: 4 });
@@ -121,6 +131,7 @@ describe('a trim', () => {
       await expect(crashing.stream('s').trim({ keepLast: 1 })).rejects.toThrow();
       setClocks(sim, 6 * HOUR_MS);
       await sim.sleep(3_000);
+      // Position 1 still has its event, so no later key may have been deleted or have expired.
       expect(await kv.count('stream/s/#at/')).toBe(4);
     }));
 
@@ -195,6 +206,7 @@ test('a redaction can replace the snapshot that trimmed events depend on', () =>
     await stream.trim({ before: 2 });
     const redact = (length: number) =>
       stream.redact(2, 0, { snapshot: { state: 'clean', length } });
+    // A snapshot must cover the trimmed events, and must not be ahead of the stream.
     for (const length of [1, 4]) await expect(redact(length)).rejects.toMatchObject(INVALID);
     await redact(3);
     expect(await stream.loadSnapshot()).toEqual({ state: 'clean', length: 3 });

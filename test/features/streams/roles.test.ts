@@ -11,16 +11,18 @@ import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { PATIENT } from '../../support/patient.js';
 import { setAccess } from '../../support/set-access.js';
 
-const statusWithout = (right: string) => ({
+/** The status of a consumer that lacks write access to this prefix. */
+const statusWithout = (prefix: string) => ({
   failing: 1,
   lastError: {
     stream: 'order/1',
-    message: expect.stringContaining(`write access to "${right}"`),
+    message: expect.stringContaining(`write access to "${prefix}"`),
   },
 });
 
 test('a consumer names each permission that it lacks, and calls no handler until it has all', async () => {
   await using cluster = await InProcessCluster.start(1, { tls: true });
+  /** Lets the consumer's role `hook` read the streams, and write exactly these prefixes. */
   const grant = (...write: string[]) =>
     setAccess(cluster, { roles: { hook: { read: ['shop/stream/'], write } } });
   const connectAs = async (role: string) =>
@@ -43,6 +45,7 @@ test('a consumer names each permission that it lacks, and calls no handler until
 
   // Reads the status through another role, as `kvctl consumer status` would.
   const keysAsWriter = new ConsumerKeys(new StreamScope(viewOf(shop), { prefix: 'order/' }), 'c');
+  // The role may now write the consumer's own keys, but may not even read the streams.
   await setAccess(cluster, { roles: { hook: { write: ['shop/consumer/c/'] } } });
   await expect
     .poll(() => readStatus(keysAsWriter, {}))

@@ -1,3 +1,5 @@
+// The basics of streams, on three nodes that all tests share. An append's events are stored under
+// `stream/NAME/#at/POSITION`.
 import { expect, test } from 'vitest';
 import { all, INVALID, sharedStore, upTo } from '../../support/shared-store.js';
 
@@ -5,6 +7,7 @@ const shared = sharedStore();
 
 test('an append succeeds only at the expected length, and takes effect once for each id', async () => {
   const stream = shared.kv.stream<string>('order');
+  // A stream with a similar name, whose keys must not be mistaken for those of `order`.
   await shared.kv.stream('order/at').append(['of another stream']);
   const first = () => stream.append(['a', 'b', 'c'], { expected: 0, id: 'first' });
   await first();
@@ -12,6 +15,7 @@ test('an append succeeds only at the expected length, and takes effect once for 
     expect(await stream.append(['x'], { expected })).toEqual({ appended: false, length: 3 });
   }
   expect(await stream.append(['d'], { expected: 3 })).toEqual({ appended: true, length: 4 });
+  // The repeated append gets its original result.
   expect(await first()).toEqual({ appended: true, length: 3 });
   const events = ['a', 'b', 'c', 'd'].map((event, position) => ({ event, position }));
   for (const from of upTo(6)) expect(await all(stream.read({ from }))).toEqual(events.slice(from));

@@ -1,3 +1,5 @@
+// A process must not crash if it closes a TLS connection from within a callback of its socket, and
+// the socket is then garbage collected. Each test runs `PROGRAM` in a child process.
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -7,7 +9,7 @@ import { builtUrl } from '../../support/paths.js';
 
 const urlOf = (file: string) => JSON.stringify(builtUrl(`src/${file}`));
 
-/** Closes while the callback of the socket still runs, and collects garbage before that returns. */
+/** Three times: asks for the status, prints the node's id or the error code, and closes at once. */
 const PROGRAM = `
   import { openUnaryClient } from ${urlOf('wire/client/unary-client.js')};
   import { IdentitySource } from ${urlOf('wire/tls/identity-source.js')};
@@ -25,6 +27,8 @@ beforeAll(async () => void (cluster = await InProcessCluster.start(1, { tls: tru
 afterAll(() => cluster[Symbol.asyncDispose]());
 
 test.each([
+  // Each row: the case, what the program prints, and its identity. An identity of another CA
+  // refuses the node. If it also trusts the cluster's CA, the node refuses it instead.
   ['the node has answered', 'n1', () => cluster.ca.identity('admin', 'a')],
   [
     'it has refused the node',

@@ -1,3 +1,5 @@
+// How a node with TLS limits and retires connections, with fake connections in virtual time. To
+// retire a connection is to drain it, and to destroy it after a grace period.
 import { describe, expect, test } from 'vitest';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import { AuditLog } from '../../../src/io/audit-log.js';
@@ -9,6 +11,10 @@ import { UnauthenticatedConnections } from '../../../src/wire/tls/unauthenticate
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
+/**
+ * Creates a registry of authenticated connections. `open` adds one whose certificate is valid for
+ * `lifeMs`, and `events` records what happens to each.
+ */
 function openConnections() {
   const time = createVirtualTime();
   const { clock, timers } = time;
@@ -46,7 +52,7 @@ function openConnections() {
 }
 
 describe('an open connection', () => {
-  test('of a client ends within a minute after its certificate, and that of a node stays', async () => {
+  test('of a client ends within a minute after its certificate expires, and that of a node stays', async () => {
     const { time, events, open } = openConnections();
     open('writer', 'shop', 100_000);
     open('node', 'n2', 100_000);
@@ -56,7 +62,7 @@ describe('an open connection', () => {
     expect(events).toEqual(['drain shop', 'destroy shop']);
   });
 
-  test('is retired after a rotation only if its node can come back', async () => {
+  test('of a peer is retired after a new certificate is loaded, unless the certificate of the peer expires too soon to reconnect', async () => {
     const { time, connections, events, open } = openConnections();
     open('node', 'n2', 1_000);
     open('node', 'n3', 1_000_000);
@@ -69,25 +75,32 @@ describe('an open connection', () => {
     const { time, revocations, connections, events, open } = openConnections();
     for (const name of ['n2', 'n3'])
       for (const outgoing of [true, false]) open('node', name, 1_000, outgoing);
+    // Revokes the certificates of n3 that were issued until now.
     revocations.replace(new Map([['n3', time.clock.wallMs() + 1]]));
     connections.destroyRevoked();
     expect(events).toEqual(['destroy n3', 'destroy n3']);
   });
 });
 
-function crowd() {
+/**
+ * Creates the tracker of unauthenticated connections, for which the address `node` is a member's.
+ * `arrive` adds connections, which ask for a handshake if `startsHandshake`. `closed` and `begun`
+ * list those that were closed or whose handshake has begun, each as `ADDRESS INDEX`.
+ */
+function trackUnauthenticated() {
   const time = createVirtualTime();
-  const strangers = new UnauthenticatedConnections(
+  const unauthenticated = new UnauthenticatedConnections(
     limits,
     time.timers,
     (address) => address === 'node',
   );
   const [closed, begun]: [string[], string[]] = [[], []];
-  const arrive = (address: string, count: number, speaks = false): void => {
+  const arrive = (address: string, count: number, startsHandshake = false): void => {
     for (let at = 0; at < count; at++) {
-      const stranger = { address, close: () => void closed.push(`${address} ${at}`) };
-      strangers.add(stranger);
-      if (speaks) strangers.queue(stranger, () => void begun.push(`${address} ${at}`));
+      const connection = { address, close: () => void closed.push(`${address} ${at}`) };
+      unauthenticated.add(connection);
+      if (startsHandshake)
+        unauthenticated.queue(connection, () => void begun.push(`${address} ${at}`));
     }
   };
   return { time, closed, begun, arrive };
@@ -95,7 +108,7 @@ function crowd() {
 
 describe('unauthenticated connections', () => {
   test('are closed after 5 s', async () => {
-    const { time, closed, arrive } = crowd();
+    const { time, closed, arrive } = trackUnauthenticated();
     arrive('a', 1);
     await time.advance(4_999);
     expect(closed).toEqual([]);
@@ -104,40 +117,41 @@ describe('unauthenticated connections', () => {
   });
 
   test('are limited to 64 per address, and evict only the oldest of their own address', () => {
-    const { closed, arrive } = crowd();
+    const { closed, arrive } = trackUnauthenticated();
     arrive('honest', 1);
     arrive('a', 66);
     expect(closed).toEqual(['a 0', 'a 1']);
   });
 
   test('are limited to 256 in all, and those of a few addresses cannot evict that of another', () => {
-    const { closed, arrive } = crowd();
+    const { closed, arrive } = trackUnauthenticated();
     arrive('honest', 1);
     for (const address of 'abcdefgh') arrive(address, 100);
-    expect(closed).toHaveLength(801 - 256);
+    expect(closed).toHaveLength(1 + 8 * 100 - 256);
     expect(closed).not.toContain('honest 0');
   });
 
   test('of many addresses cannot push out a node, nor a handshake that has just begun', () => {
-    const { closed, arrive } = crowd();
+    const { closed, arrive } = trackUnauthenticated();
     arrive('node', 2);
-    arrive('honest', 1, true);
+    arrive('honest', 1, /* startsHandshake */ true);
     for (let at = 0; at < 1_000; at++) arrive(`a${at}`, 1);
-    expect(closed).toHaveLength(1_003 - 256);
+    expect(closed).toHaveLength(2 + 1 + 1_000 - 256);
     expect(closed.filter((name) => !name.startsWith('a'))).toEqual([]);
   });
 
-  test('at the limit evict one that still waits for its handshake, and not a slow handshake', async () => {
-    const { time, closed, arrive } = crowd();
-    arrive('a', 64, true);
+  test('at the limit evict a later connection, and not the slow handshakes that began first', async () => {
+    const { time, closed, arrive } = trackUnauthenticated();
+    arrive('a', 64, /* startsHandshake */ true);
     await time.advance(4_000);
     arrive('a', 1);
+    // The first 32 handshakes, half of the limit per address, are protected from eviction.
     expect(closed).toEqual(['a 32']);
   });
 
   test('begin 100 handshakes a second, in the order of their arrival', async () => {
-    const { time, begun, arrive } = crowd();
-    for (const address of 'abcde') arrive(address, 50, true);
+    const { time, begun, arrive } = trackUnauthenticated();
+    for (const address of 'abcde') arrive(address, 50, /* startsHandshake */ true);
     await time.advance(999);
     expect([begun.length, begun.at(-1)]).toEqual([100, 'b 49']);
     await time.advance(1_500);
@@ -151,21 +165,22 @@ test.each([1, 1_000])(
     const handshakeMs = 50;
     const time = createVirtualTime();
     const random = seededRandom(addresses);
-    const strangers = new UnauthenticatedConnections(limits, time.timers, () => false);
+    const unauthenticated = new UnauthenticatedConnections(limits, time.timers, () => false);
     let connected = 0;
     const attempt = (address: string, failures: number): void => {
       let cancelHandshake: (() => void) | undefined;
       const close = (): void => {
         cancelHandshake?.();
-        const wasTold = cancelHandshake === undefined;
-        const delayMs = reconnectDelayMs(failures + 1, wasTold, random.fraction());
+        // A connection that is closed before its handshake is told that the node is overloaded.
+        const isOverloaded = cancelHandshake === undefined;
+        const delayMs = reconnectDelayMs(failures + 1, isOverloaded, random.fraction());
         time.timers.after(delayMs, () => attempt(address, failures + 1));
       };
-      const stranger = { address, close };
-      strangers.add(stranger);
-      strangers.queue(stranger, () => {
+      const connection = { address, close };
+      unauthenticated.add(connection);
+      unauthenticated.queue(connection, () => {
         cancelHandshake = time.timers.after(handshakeMs, () => {
-          strangers.remove(stranger);
+          unauthenticated.remove(connection);
           connected++;
         });
       });

@@ -1,3 +1,6 @@
+// How a node warns about running without TLS, and which identities it refuses to start with.
+// `cluster.node().start` restarts the node with other flags. `askAs('', ...)` calls without TLS,
+// and `days(from, until)` is a validity period in days from now.
 import { describe, expect, test } from 'vitest';
 import { listIdentityWarnings } from '../../../cli/admin/identity-notes.js';
 import { serveMetrics } from '../../../cli/commands/serve/metrics.js';
@@ -21,6 +24,7 @@ describe('a node', () => {
       const options = { cluster: 'test', node: 'n1', data: '', listen: { host, port: 1 } };
       const identity = await reportWithoutIdentity(options);
       const logged: string[] = [];
+      // Logs the first warning at once. The call of its result stops the repeats.
       warnOfExposure(options, identity, {
         ...silentLog,
         warn: (_, message) => void logged.push(message),
@@ -28,7 +32,9 @@ describe('a node', () => {
       expect(
         logged.filter((line) => line.includes(`${host}:1 is open to the network`)),
       ).toHaveLength(count);
-      expect(listIdentityWarnings([{ id: 'n1', report: { identity } }], 0)).toHaveLength(count);
+      expect(
+        listIdentityWarnings([{ id: 'n1', report: { identity } }], /* nowMs */ 0),
+      ).toHaveLength(count);
     },
   );
 
@@ -60,11 +66,11 @@ describe('a node', () => {
   test('with --insecure says so in log, status and metrics, and counts clients without TLS', async () => {
     await using cluster = await InProcessCluster.start(1, { tls: true, flags: { insecure: true } });
     const report = await askAs('', cluster.node().endpoint, (client) => client.status());
-    expect(listIdentityWarnings([{ id: 'n1', report }], 0).join()).toContain(
+    expect(listIdentityWarnings([{ id: 'n1', report }], /* nowMs */ 0).join()).toContain(
       'without TLS: 1 from 127.0.0.1',
     );
     expect(cluster.log.join()).toContain('started with --insecure');
-    const metrics = await serveMetrics(0, () => Promise.resolve(report));
+    const metrics = await serveMetrics(/* any port */ 0, () => Promise.resolve(report));
     const text = await (await fetch(`http://127.0.0.1:${metrics.port}/metrics`)).text();
     metrics.close();
     expect(text).toMatch(/^quorate_insecure\S* 1$/m);

@@ -1,3 +1,6 @@
+// The CA folder that `kvctl cert` maintains, and identity files. Each test gets a new folder
+// `prod`. An identity file has PEM blocks for a private key, its certificate and the trusted CAs,
+// in that order. Tests move the time by mocking `Date.now`.
 import { chmodSync, copyFileSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { inspect } from 'node:util';
@@ -63,6 +66,7 @@ describe('the folder of a CA', () => {
     expect(certificate.subjectAltName).toBe(
       'URI:quorate://prod/node/n2, DNS:n2, IP Address:0:0:0:0:0:0:0:1, DNS:localhost',
     );
+    // The default lifetime.
     expect(holder.notAfterMs - holder.notBeforeMs).toBe(398 * DAY_MS);
   });
 
@@ -78,7 +82,7 @@ describe('the folder of a CA', () => {
 
   test('gives a new node a member list with its address', async () => {
     await expect(CaFolder.open(prod).add('n4', 'node')).rejects.toThrow('--address');
-    await CaFolder.open(prod).add('n4', 'node', undefined, {
+    await CaFolder.open(prod).add('n4', 'node', /* validForMs */ undefined, {
       id: 'n4',
       address: 'localhost:4',
       zone: 'a',
@@ -92,6 +96,7 @@ describe('the folder of a CA', () => {
     const now = vi.spyOn(Date, 'now');
     now.mockReturnValue(Date.now() + 19 * DAY_MS);
     expect(await CaFolder.open(prod).renew('due')).toEqual([]);
+    // `Date.now` is already mocked, so this is day 21.
     now.mockReturnValue(Date.now() + 2 * DAY_MS);
     expect(await CaFolder.open(prod).renew('due')).toMatchObject([
       { name: 'shop', role: 'writer' },
@@ -130,6 +135,7 @@ describe('the folder of a CA', () => {
     ],
   ])('readmits no revoked name when it renews %s, unless it is named', async (_, renew) => {
     const revocations = new Revocations();
+    // Revokes the certificates of `admin` that were issued until now.
     revocations.replace(new Map([['admin', Date.now() + 1]]));
     const now = vi.spyOn(Date, 'now');
     for (let run = 0; run < 3; run++) {
@@ -160,6 +166,7 @@ describe('the folder of a CA', () => {
       expect([trusts(before, read('n2')), trusts(read('n2'), before)]).toEqual([true, true]);
     }
     expect(trusts(read('n2'), first)).toBe(false);
+    // Only the key and the certificate of the new CA are left.
     expect(blocksOf('ca')).toHaveLength(2);
   });
 
@@ -204,6 +211,7 @@ describe('an identity', () => {
     await CaFolder.open(prod).replaceCa();
     const lines = textOf('n1').trim().split('\n');
     for (let count = 0; count < lines.length; count++) {
+      // Every message about a bad identity starts with "it" or "its".
       expect(() => parseIdentity(lines.slice(0, count).join('\n'))).toThrow(/^its? /);
     }
   });
@@ -211,6 +219,7 @@ describe('an identity', () => {
   test('never shows its key, when it is printed or refused', async () => {
     const text = textOf('admin');
     const encoded = Buffer.from(text).toString('base64');
+    // Cut off, without dashes, in Base64, and with the certificate of another key.
     const wrong = [
       text.slice(0, 600),
       text.replaceAll('-', ''),
@@ -222,6 +231,7 @@ describe('an identity', () => {
     );
     expect(errors).toMatchObject(wrong.map(() => ({ code: 'INVALID_ARGUMENT' })));
     const shown = inspect([errors, new IdentitySource(text), read('admin')], { depth: 9 });
+    // Two samples of the private key: one line as it is, and a piece of the Base64 form.
     expect(shown).not.toContain(text.split('\n')[3]);
     expect(shown).not.toContain(encoded.slice(200, 240));
   });

@@ -1,3 +1,6 @@
+// Identities from a company's own chain of CAs. `TestCa.ofCompany(issuer, validity, renewed)`
+// creates a CA: a root without an issuer, and with `renewed`, one with the key and name of that CA.
+// `days(from, until)` is a validity period in days from now, and `ca.own` is a CA's own identity.
 import { expect, test } from 'vitest';
 import { parseIdentity, findIdentityProblem } from '../../../src/wire/tls/identity.js';
 import { days, TestCa } from '../../support/identities.js';
@@ -18,6 +21,7 @@ test('identities of different intermediate CAs accept each other while their cha
     );
 
   const { identity } = await statusAs(await TestCa.ofCompany(await TestCa.ofCompany(root)));
+  // The status warns that the node's intermediate CA, with five days left, expires soon.
   expect(identity?.certificates[0]).toMatchObject({ role: 'ca', soon: true });
 
   const expired = await TestCa.ofCompany(root, days(-100, -1));

@@ -1,3 +1,6 @@
+// `kvctl cert init --kubernetes` and `kvctl cert secrets`. The CA folder `prod` is for the
+// Kubernetes namespace `db`. `other` is an unrelated CA, one of whose files is copied into `prod`
+// as `foreign.pem`.
 import { execFile } from 'node:child_process';
 import { copyFileSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -62,6 +65,7 @@ test("the nodes' Secret keeps a former member until its file is deleted", async 
   await cert(`init scaled --members ${MEMBERS}`);
   await cert('add quorate-3 --role node --address quorate-3.quorate.db.svc:7101 --in scaled');
   expect(Object.keys(await printedFiles('--nodes --in scaled'))).toContain(added);
+  // Drops quorate-3 from the member list.
   await cert(`renew admin --members ${MEMBERS} --in scaled`);
   expect(Object.keys(await printedFiles('--nodes --in scaled'))).toContain(added);
   rmSync(join(cwd, 'scaled/quorate-3.pem'));

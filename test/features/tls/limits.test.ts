@@ -1,3 +1,6 @@
+// A node with TLS must keep serving valid clients while other connections misbehave. `limits`
+// overrides its connection limits. `openTcp` and `openTls` open raw sockets, and `verdictOn`
+// returns the first text that the node sends on one.
 import { once } from 'node:events';
 import { connect as connectHttp2, constants, type ClientHttp2Session } from 'node:http2';
 import { Duplex } from 'node:stream';
@@ -35,11 +38,13 @@ describe('a node serves honest clients while it', () => {
       limits: { authenticateWithinMs: 600_000 },
     });
     const sockets = Array.from({ length: 300 }, () => openTcp(cluster.node().endpoint).resume());
+    // The first three bytes of a TLS handshake. The limit per address is 64 connections.
     for (const socket of sockets.slice(-10)) socket.write(Buffer.of(0x16, 3, 1));
     await eventually('64 are left', () => sockets.filter(({ closed }) => !closed).length === 64);
     await using kv = await connectAs(cluster, 'shop');
     await kv.put('key', 'value');
     expect(await kv.get('key')).toBe('value');
+    // The refusals must not flood the log.
     expect(cluster.log.filter((line) => line.includes('"refused"')).length).toBeLessThan(10);
   });
 
@@ -50,6 +55,7 @@ describe('a node serves honest clients while it', () => {
       askAs(await cluster.ca.identity(role, name), endpoint, (client) => client.describe());
     await using kv = await connectAs(cluster, 'shop');
     await using second = await connectAs(cluster, 'shop');
+    // One name may have half of the four connections.
     await expect(another('shop')).rejects.toMatchObject({
       code: 'OVERLOADED',
       message: 'n1 is full: shop has 2 connections, which is the limit for one name',
@@ -110,6 +116,8 @@ describe('a node serves honest clients while it', () => {
       expect(await kv.get('key')).toBeUndefined();
       for (const stream of streams) stream.close(constants.NGHTTP2_CANCEL);
     }
+    // The node tolerates a burst of 1,000 cancellations, and ends the connection before the loop
+    // does.
     expect(cancelled).toBeGreaterThanOrEqual(1_000);
     expect(cancelled).toBeLessThan(5_000);
     session.destroy();
@@ -120,6 +128,8 @@ describe('a node serves honest clients while it', () => {
     const { endpoint } = cluster.node();
     const pem = await cluster.ca.identity('writer', 'raw');
     expect(await verdictOn(openTcp(endpoint).end('GET / HTTP/1.1\r\n\r\n'))).toContain('only TLS');
+    // Nothing, garbage that starts like TLS, and TLS without HTTP/2. Then a reset during the
+    // handshake, after it, and after the first data.
     const sockets = [
       openTcp(endpoint).end(),
       openTcp(endpoint).end(Buffer.alloc(5_000, 0x16)),
@@ -137,6 +147,7 @@ describe('a node serves honest clients while it', () => {
     await using kv = await connectAs(cluster, 'shop');
     expect(await kv.get('key')).toBeUndefined();
     await eventually(
+      // The status lists connected clients by name, and these sockets have used the name `raw`.
       'none is still counted',
       async () => !JSON.stringify((await cluster.node().status()).identity).includes('raw'),
     );

@@ -1,3 +1,7 @@
+// Which certificates a node and its clients accept from each other. `allWays` connects in three
+// ways, and returns for each `admitted` or the error. `refused(why)` matches three refusals. The
+// identity '' means no TLS, and `days(from, until)` is a validity period in days from now.
+// `verdictOn` returns the refusal that a node sends on a raw socket.
 import { once } from 'node:events';
 import { createServer, type Socket } from 'node:net';
 import { createServer as createTlsServer } from 'node:tls';
@@ -54,7 +58,7 @@ describe.each([
     return kind === 'connected' ? 'admitted' : `${kind}: ${reason}`;
   }
 
-  /** What becomes of an SDK, of a unary call, and of a node. */
+  /** Connects with this identity as an SDK, with a unary call, and as a node. */
   function allWays(identity: string, endpoint = n1, connectTimeoutMs = 30_000): Promise<string[]> {
     return Promise.all([
       resultOf(
@@ -155,6 +159,7 @@ describe.each([
 
   test('a server that answers without TLS, or resets handshakes, gets no HTTP/2', async () => {
     const heard = new Heard();
+    // An empty SETTINGS frame, with which an HTTP/2 server without TLS would begin.
     const settingsFrame = Buffer.from('000000040000000000', 'hex');
     using plain = await listening(createServer((tcp) => heard.from(tcp).write(settingsFrame)));
     using resetting = await listening(
@@ -163,7 +168,9 @@ describe.each([
     expect(await allWays(cluster.fileOf('n2'), plain.endpoint)).toEqual(
       refused('answers without TLS'),
     );
-    expect(await allWays(cluster.fileOf('n2'), resetting.endpoint, 200)).not.toContain('admitted');
+    expect(
+      await allWays(cluster.fileOf('n2'), resetting.endpoint, /* connectTimeoutMs */ 200),
+    ).not.toContain('admitted');
     expect(heard.text).not.toBe('');
     expect(heard.text).not.toContain('HTTP/2');
   });
@@ -184,13 +191,14 @@ describe.each([
         () => Promise.reject(new Error('unused')),
       ),
     );
+    // While the handshake runs, the client loads an identity that trusts only another CA.
     cluster.write('a', next);
     identity.refresh();
     expect(await dialled).toContain('replaced during the handshake');
     tcp.destroy();
   });
 
-  test('a node refuses n2 where it wants n3', async () => {
+  test('a node refuses a server at the address of n3 that presents the certificate of n2', async () => {
     const pem = await cluster.ca.identity('node', 'n2');
     const n3 = cluster.node('n3');
     await n3.stop();
@@ -212,6 +220,7 @@ test('an outage stays UNAVAILABLE although one of three nodes has an expired cer
   using n3 = await listening(createServer((tcp) => tcp.destroy()));
   const endpoints = [n1, n2, n3].map(({ endpoint }) => endpoint);
   const identity = await ca.identity('writer', 'shop');
+  // Doubles the timeout until it is long enough for a handshake on this machine.
   let connectTimeoutMs = 50;
   let result = '';
   await eventually('the SDK has seen the certificate', async () => {

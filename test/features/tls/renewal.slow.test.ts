@@ -15,8 +15,11 @@ import { askAs } from '../../support/unary-calls.js';
 const cwd = tempFolder();
 const prod = join(cwd, 'prod');
 const nodes: RunningNode[] = [];
-let at: string[];
+let addresses: string[];
 
+/**
+ * Parses an identity file. Its `founders` are the initial members, if those differ from `members`.
+ */
 const read = (name: string) => parseIdentity(readFileSync(join(prod, `${name}.pem`), 'utf8'));
 
 const inFolder = (line: string) => kvctl(`${line} --timeout 30s`, { cwd });
@@ -37,7 +40,7 @@ async function start(id: string, more: object = {}): Promise<RunningNode> {
 }
 
 beforeAll(async () => {
-  at = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
+  addresses = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
   await CaFolder.init(prod, 'prod', [{ id: 'n1', address: 'localhost:1', zone: 'a' }]);
 });
 
@@ -46,11 +49,11 @@ afterAll(async () => {
 });
 
 test('a node is certified for a new address, and keeps its zone', async () => {
-  const refused = await inFolder(`cert renew admin --address ${at[0]} --in prod`);
+  const refused = await inFolder(`cert renew admin --address ${addresses[0]} --in prod`);
   expect(refused.code).not.toBe(0);
   expect(refused.stderr).toContain('members n1');
-  await succeeds(`cert renew n1 --address ${at[0]} --in prod`);
-  expect(read('n1')).toMatchObject({ members: `n1=${at[0]}/a`, founders: undefined });
+  await succeeds(`cert renew n1 --address ${addresses[0]} --in prod`);
+  expect(read('n1')).toMatchObject({ members: `n1=${addresses[0]}/a`, founders: undefined });
   expect(read('n1').certificate.checkIP('127.0.0.1')).toBeDefined();
   await CaFolder.open(prod).renew('all');
   const node = await start('n1');
@@ -58,60 +61,71 @@ test('a node is certified for a new address, and keeps its zone', async () => {
 });
 
 test('cluster add takes address and zone from the identity of the node, without access to the CA folder', async () => {
-  await CaFolder.open(prod).add('n2', 'node', undefined, { id: 'n2', address: at[1]!, zone: 'b' });
+  await CaFolder.open(prod).add('n2', 'node', /* validForMs */ undefined, {
+    id: 'n2',
+    address: addresses[1]!,
+    zone: 'b',
+  });
   await start('n2');
   copyFileSync(join(prod, 'admin.pem'), join(cwd, 'admin.pem'));
   const { stdout, stderr } = await succeeds('cluster add n2 --identity admin.pem -o json');
   expect(stderr).not.toContain('"default"');
-  expect(JSON.parse(stdout)).toMatchObject({ members: [{}, { address: at[1], zone: 'b' }] });
+  expect(JSON.parse(stdout)).toMatchObject({ members: [{}, { address: addresses[1], zone: 'b' }] });
 });
 
 test('revoking a certified node that is not a member gives no warning about its name', async () => {
-  await CaFolder.open(prod).add('n3', 'node', undefined, { id: 'n3', address: at[2]!, zone: 'c' });
+  await CaFolder.open(prod).add('n3', 'node', /* validForMs */ undefined, {
+    id: 'n3',
+    address: addresses[2]!,
+    zone: 'c',
+  });
   expect((await succeeds('revoke n3 --identity prod/admin.pem')).stderr).not.toContain('warning');
 });
 
 test('renewing skips revoked names, also the admin, and drops former members', async () => {
-  await CaFolder.open(prod).add('n4', 'node', undefined, {
+  await CaFolder.open(prod).add('n4', 'node', /* validForMs */ undefined, {
     id: 'n4',
     address: 'localhost:1',
     zone: 'c',
   });
   await succeeds('revoke admin --identity prod/admin.pem');
   const { stdout, stderr } = await succeeds(
-    `cert renew --members n1=${at[0]},n2=${at[1]} --in prod`,
+    `cert renew --members n1=${addresses[0]},n2=${addresses[1]} --in prod`,
   );
   expect(stdout.match(/\w+\.pem/g)).toEqual(['n1.pem', 'n2.pem']);
   expect(stderr).toMatch(
     /skipped admin: admin was revoked.*\nskipped n3: n3 was revoked.*\nskipped n4: it is not in/,
   );
   expect(read('n2')).toMatchObject({
-    members: `n1=${at[0]}/a,n2=${at[1]}/b`,
-    founders: `n1=${at[0]}/a`,
+    members: `n1=${addresses[0]}/a,n2=${addresses[1]}/b`,
+    founders: `n1=${addresses[0]}/a`,
   });
 });
 
-test('without a cluster it renews with a warning, and a new CA issues no files for former members', async () => {
+test('without a cluster, kvctl renews with a warning, and a new CA issues no files for former members', async () => {
   await Promise.all(nodes.map((node) => node.stop()));
   const renew = ['cert', 'renew', '--new-ca', '--in', prod, '--timeout', '100ms'];
   const { code, stderr } = await kvctl(renew);
   expect(code, stderr).toBe(0);
   expect(stderr).toContain('could not read the revocations');
+  // Replacing a CA takes three runs, and the command above was the first.
   for (const run of [2, 3]) expect(await CaFolder.open(prod).replaceCa()).toMatchObject({ run });
   expect(readdirSync(prod).filter((file) => file.endsWith('.old'))).toEqual([
     'n3.pem.old',
     'n4.pem.old',
   ]);
+  // The files of n1, n2 and admin.
   expect(await CaFolder.open(prod).renew('all')).toHaveLength(3);
 });
 
-test('a name that was revoked stays locked out after renewals without the cluster', async () => {
-  const [endpoint] = at as [string];
+test('a name that was revoked stays locked out after renewals without the cluster, until it is renewed by name', async () => {
+  const [endpoint] = addresses as [string];
   await start('n1');
   await start('n2');
   const describeAs = (name: string) =>
     askAs(join(prod, `${name}.pem`), endpoint, (client) => client.describe());
   await expect(describeAs('admin')).rejects.toThrow('admin was revoked');
+  // Only a renewal that names the identity readmits it.
   await succeeds('cert renew admin --in prod');
   await describeAs('admin');
 });

@@ -1,3 +1,7 @@
+// Identity files are replaced under a running cluster, whose limits are shortened so that it reacts
+// quickly. `load` keeps writing and reading, and `load.goesOn` waits for a few more requests.
+// `cluster.write(name, pem)` replaces an identity file, and `days(from, until)` is a validity
+// period in days from now. `shop`, `till` and `late` are clients.
 import { readFileSync, rmSync } from 'node:fs';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { listIdentityWarnings } from '../../../cli/admin/identity-notes.js';
@@ -37,14 +41,16 @@ describe('three nodes under load', () => {
     await cluster[Symbol.asyncDispose]();
   });
 
-  const notesOf = async (id: string) =>
+  const warningsOf = async (id: string) =>
     listIdentityWarnings([{ id, report: await cluster.node(id).status() }], Date.now()).join('\n');
+  /** The gRPC health of n1: overall (''), or of its certificates. */
   const health = (service: '' | 'quorate.v1.identity') =>
     askAs(cluster.fileOf('n3'), cluster.node().endpoint, (client) => client.health(service));
 
-  async function allSay(notes: string): Promise<void> {
+  /** Waits until every node has exactly these warnings about certificates. '' means none. */
+  async function untilAllWarn(warnings: string): Promise<void> {
     for (const { id } of cluster.nodes)
-      await eventually(`${id} says: ${notes}`, async () => (await notesOf(id)) === notes);
+      await eventually(`${id} says: ${warnings}`, async () => (await warningsOf(id)) === warnings);
   }
 
   async function metrics(): Promise<string> {
@@ -76,12 +82,13 @@ describe('three nodes under load', () => {
     ] as const) {
       if (text === undefined) rmSync(cluster.fileOf('n1'));
       else cluster.write('n1', text);
-      await eventually(why, async () => (await notesOf('n1')).includes(why));
+      await eventually(why, async () => (await warningsOf('n1')).includes(why));
       expect(await health('')).toBe('SERVING');
     }
     expect(await metrics()).toMatch(/^quorate_identity_stale\S* 1$/m);
     cluster.write('n1', good);
-    await allSay('');
+    await untilAllWarn('');
+    // The log must not quote this line of the private key.
     expect(cluster.log.join()).not.toContain(good.split('\n')[2]);
     expect(load.failures).toEqual([]);
   });
@@ -97,7 +104,7 @@ describe('three nodes under load', () => {
       identity,
       connectTimeoutMs: 30_000,
     });
-    await allSay(
+    await untilAllWarn(
       '2 certificates expire soon: till in 9 days, n2 in 12 days. Renew them: kvctl cert renew',
     );
     await eventually(
@@ -112,7 +119,7 @@ describe('three nodes under load', () => {
 
     cluster.write('n2', await cluster.ca.identity('node', 'n2'));
     cluster.write('till', await cluster.ca.identity('reader', 'till'));
-    await allSay('');
+    await untilAllWarn('');
     expect(await till.get('load/1', { timeoutMs: 30_000 })).toBeDefined();
     await eventually(
       'health is good',
@@ -132,6 +139,8 @@ describe('three nodes under load', () => {
       identity,
       connectTimeoutMs: 30_000,
     });
+    // Three steps: trust the new CA, be signed by it, and stop trusting the old CA. `late` keeps
+    // its old certificate.
     await renewAll(cluster.ca, { alsoTrusts: next });
     await renewAll(next, { alsoTrusts: cluster.ca });
     await renewAll(next);
@@ -147,6 +156,7 @@ describe('three nodes under load', () => {
     await cluster.ready();
     await load.goesOn();
     expect(load.failures).toEqual([]);
+    // The new identity must not have lowered the minimum TLS version.
     const old = openTls(cluster.node().endpoint, await next.identity('admin', 'a'), {
       maxVersion: 'TLSv1.2',
     });

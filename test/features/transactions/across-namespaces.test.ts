@@ -1,8 +1,11 @@
+// Transactions whose keys belong to several namespaces, queues and streams. `tx.in(kv)` makes the
+// following operations use the namespace and codec of `kv`.
 import { expect, expectTypeOf, test } from 'vitest';
 import { json, type Entry, type Kv } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
+/** Returns a test body that runs `play` with a connection to three simulated nodes. */
 function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): () => Promise<void> {
   return () => withSimCluster(3, {}, async (sim) => play(await sim.connect(), sim));
 }
@@ -10,6 +13,7 @@ function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): () => 
 test(
   'an entry is checked only against its own key, however it was read',
   scene(async (kv) => {
+    // All three keys get the same version, so only the key can tell their entries apart.
     await kv.transaction().put('a/1', 'x').put('1', 'y').put('a/2', 'z').commit();
     const a = kv.namespace('a/');
     const read = (await a.getEntry('1')) as Entry<string>;
@@ -44,8 +48,10 @@ test(
       .put('7', 4)
       .add(mails, mail)
       .append(sales, [1]);
+    // The transaction has already copied the job's data, so this has no effect.
     mail.to = 'changed';
     expect(await tx.commit()).toMatchObject({ committed: true });
+    // The second commit fails its check, and so must add no job and no event.
     const again = await tx.commit();
     expect(again).toMatchObject({ committed: false, keyText: '7', found: { value: 4 } });
     if (!again.committed)
@@ -58,6 +64,7 @@ test(
       [{ to: 'ada' }],
       1,
     ]);
+    // A transaction cannot include another connection, or a queue that is given by its name.
     const other = await sim.connect();
     expect(() => tx.in(other)).toThrow('kv:');
     expect(() => tx.add(other.queue('mail'), 1)).toThrow('another connection');
@@ -84,6 +91,7 @@ test(
     );
     expect(results.filter(({ committed }) => committed)).toHaveLength(30);
     const events = (await all(kv.stream<number>('log').read())).map(({ event }) => event);
+    // The three events of each transaction are adjacent.
     expect(events).toEqual([...new Set(events)].flatMap((n) => [n, n, n]));
     expect([events.length, (await kv.queue('q').stats()).waiting]).toEqual([90, 2]);
   }),

@@ -1,5 +1,9 @@
 // Checks a history of `kv.transaction(callback)` calls for strict serializability (laws.ts), and
 // shows with planted defects that this check can fail.
+//
+// `RecordedCallbacks.run` runs one transaction that follows a *plan*: it reads `reads`, awaits
+// `pause` if there is one, writes `writes`, and may throw. `judge` returns the broken *laws*, which
+// are named properties of the history. `around` replaces a method until the test ends.
 
 import { expect, test } from 'vitest';
 import { PendingCommit } from '../../../src/client/transactions/callback/pending-commit.js';
@@ -56,6 +60,7 @@ test.each<[string, () => void]>([
 ])(
   'with the planted defect that the SDK %s, the law serializable is broken',
   async (_name, plant) => {
+    // The check must catch the defect without help from the assertions in the product.
     letDefectPassAssertions();
     plant();
     expect(await findBrokenLaws()).toContain('serializable');

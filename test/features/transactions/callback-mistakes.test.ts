@@ -15,17 +15,22 @@ interface Scene {
   readonly withRerun: (key: string, rerun: (tx: Tx) => unknown) => Promise<unknown>;
 }
 
+/** Runs a scene on a new cluster. */
 function play(scene: (given: Scene) => Promise<void>): Promise<void> {
   return withSimCluster(3, {}, async (sim) => {
     const kv = (await sim.connect()).withCodec(json<number>());
     const withRerun: Scene['withRerun'] = (key, rerun) =>
       kv.transaction(async (tx) => {
+        // The first run causes its own conflict, by writing 10 to the key outside the transaction.
         await ((await increment(key)(tx)) === 1 ? kv.put(key, 10) : rerun(tx));
       });
     await scene({ kv, sim, withRerun });
   });
 }
 
+/**
+ * Increments `key`, and returns the new value. It also reads `settings`, which all callers share.
+ */
 const increment = (key: string) => async (tx: Tx) => {
   const [, old = 0] = await tx.getMany(['settings', key]);
   tx.put(key, old + 1);
@@ -63,6 +68,7 @@ test.each([
 test('a promise that only the second run of a callback does not await fails the transaction too', () =>
   play(async ({ kv, withRerun }) => {
     const forgetful = withRerun('n', (tx) => {
+      // A chain of 50 promises, so that the write comes well after the callback has returned.
       const reads = upTo(50).reduce<Promise<unknown>>((last) => last.then(String), tx.get('n'));
       reads.then(() => tx.put('payee', 1)).catch(() => {});
     });
@@ -84,6 +90,8 @@ test('a put of the value that was read removes its expiry, unless it asks to kee
   }));
 
 describe('an update inside a callback', () => {
+  // A callback's second run holds its keys within the connection, so an inner update of one of
+  // them would wait forever.
   const DEADLOCK = {
     ...INVALID,
     message: expect.stringContaining("inside a transaction's callback"),
@@ -181,6 +189,7 @@ test('connections with slow callbacks take turns on a hot key', () =>
         }
       }),
     );
+    // Both connections still win after the first few commits.
     expect(new Set(winners.slice(5, 80)).size).toBe(2);
   }));
 

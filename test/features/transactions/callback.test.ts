@@ -1,5 +1,11 @@
 // Tests of `kv.transaction(callback)` on three simulated nodes, in virtual time. Values are
 // numbers.
+//
+// `pauseBeforeDecision` pauses the next commit on its coordinator before it is decided.
+// `pauseAndLoseResponse` pauses it after it has finished, and then replaces its response with an
+// error. Both return a gate, whose `open` ends the pause. `withoutHedging` keeps the SDK from
+// finishing the paused commit through another node. After `refusals().all.add('n1 KEY')`, n1
+// refuses all calls for that key, where `decision` stands for any transaction's decision.
 
 import { describe, expect, expectTypeOf, test, vi } from 'vitest';
 import { viewOf } from '../../../src/client/keys/view.js';
@@ -206,6 +212,7 @@ describe('misuse of a transaction', () => {
       const misuses: [(tx: Tx) => unknown, string][] = [
         [(tx) => tx.getMany(numberedKeys(32)), 'can use 32 keys, but this one needs at least 33'],
         [
+          // With the key `first`, that makes 31 keys, and a job with an id needs two more.
           (tx) => tx.getMany(numberedKeys(30)).then(() => tx.add(kv.queue('q'), 1, { id: 'a' })),
           '33',
         ],
@@ -230,6 +237,8 @@ describe('misuse of a transaction', () => {
 
 describe('after the response to a commit is lost, a transaction', () => {
   test.each([
+    // Each row: when, the error in place of the response, and the timeout. In the second row, the
+    // gate never opens, so the commit times out.
     ['before', 'INTERNAL', 5_000],
     ['at', 'UNAVAILABLE', 400],
   ] as const)('learns %s its deadline that it has committed', (when, code, timeoutMs) =>
@@ -269,6 +278,7 @@ describe('after the response to a commit is lost, a transaction', () => {
       const { connection } = viewOf(kv);
       const { map } = connection;
       const { window } = getRequestState(connection);
+      // Tells the pending requests that another cluster now responds at the same addresses.
       vi.spyOn(map, 'identity', 'get').mockReturnValue('another');
       for (const operation of window.all()) operation.onClusterReplaced();
       expect(await committing).toMatchObject({ code: 'WRONG_CLUSTER', outcome: 'unknown' });
@@ -365,6 +375,7 @@ describe('on a hot key', () => {
         expect.stringContaining('bytes in total'),
         undefined,
       ]);
+      // Five calls have succeeded, two of which added a job.
       expect([await kv.get('n'), (await queue.stats()).waiting]).toEqual([5, 2]);
     }),
   );
@@ -388,6 +399,7 @@ describe('on a hot key', () => {
         let runs = 0;
         await kv.transaction(async (tx) => {
           await body(tx, ++runs);
+          // Makes the first run conflict, also if it has used only `n`.
           if (runs === 1) await kv.put('n', 5);
           await sim.sleep(40);
         });

@@ -1,5 +1,9 @@
 // Tests of a coordinator's `CommitQueue`, in virtual time and with fake commits. A commit's keys
 // are given as one string, such as `a b`.
+//
+// A commit runs once it has all its keys and a permit of the commit window. `offer` returns the
+// commit's `answers`: empty while it is pending, and then its one response, whose `code` is
+// undefined for a success.
 
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
@@ -14,6 +18,8 @@ import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { sleep } from '../../../src/io/ports/timers.js';
 import { getOf } from '../../unit/coordinator/fixture.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
+
+const TIMEOUT_MS = 5_000;
 
 /**
  * Creates a queue whose requests have this timeout. With `areSilent`, two of each key's three
@@ -62,23 +68,23 @@ async function measureStartTimes(timeoutMs: number, ...commits: [keys: string, t
       return sleep(time.timers, takesMs);
     }),
   );
-  await time.advance(6_000);
+  await time.advance(TIMEOUT_MS + 1_000);
   return offered.map(({ answers }, at) => began[at] ?? answers[0]?.code);
 }
 
 test('commits that share a key take turns, and others do not wait', async () => {
-  const began = await measureStartTimes(5_000, ['a b', 10], ['b c', 10], ['d', 10], ['b', 10]);
+  const began = await measureStartTimes(TIMEOUT_MS, ['a b', 10], ['b c', 10], ['d', 10], ['b', 10]);
   expect(began).toEqual([0, 10, 0, 20]);
 });
 
 test('a later commit does not take a free key from a commit that is first in the queues of all its keys', async () => {
-  const began = await measureStartTimes(5_000, ['a', 10], ['a b', 10], ['b', 500]);
+  const began = await measureStartTimes(TIMEOUT_MS, ['a', 10], ['a b', 10], ['b', 500]);
   expect(began).toEqual([0, 10, 20]);
 });
 
 test('the backlog of a hot key does not block the other keys of its commits', async () => {
   const began = await measureStartTimes(
-    5_000,
+    TIMEOUT_MS,
     ['hot a', 10],
     ['hot b', 10],
     ['hot c', 10],
@@ -89,13 +95,13 @@ test('the backlog of a hot key does not block the other keys of its commits', as
 
 test('a commit of several keys is not starved by commits that keep one of them busy', async () => {
   const later = Array.from({ length: 100 }, (_, n): [string, number] => [n % 2 ? 'a' : 'b', 10]);
-  const began = await measureStartTimes(5_000, ['a', 15], ['a', 10], ['a b', 10], ...later);
+  const began = await measureStartTimes(TIMEOUT_MS, ['a', 15], ['a', 10], ['a b', 10], ...later);
   // It waits only for the two earlier commits on `a`.
   expect(began[2]).toBe(25);
 });
 
 test('a commit that is canceled while it waits frees the keys that it has reserved', async () => {
-  const { time, offer } = createQueue(5_000);
+  const { time, offer } = createQueue(TIMEOUT_MS);
   offer('a', () => new Promise(() => {}));
   const { request } = offer('a b', async () => {});
   const last = offer('b', async () => {});
@@ -104,7 +110,7 @@ test('a commit that is canceled while it waits frees the keys that it has reserv
   expect(last.answers).toEqual([SUCCESS_RESPONSE]);
 });
 
-test('commits never share a key, and the oldest waits only for those that are running', () => {
+test('running commits never share a key, and the oldest waits only for those that are running', () => {
   const longestMs = 20;
   const commit = fc.record({
     keys: fc.shuffledSubarray(['a', 'b', 'c', 'd', 'e'], { minLength: 1, maxLength: 3 }),
@@ -117,7 +123,7 @@ test('commits never share a key, and the oldest waits only for those that are ru
         keys.join(' '),
         takesMs,
       ]);
-      const began = (await measureStartTimes(5_000, ...offers)) as number[];
+      const began = (await measureStartTimes(TIMEOUT_MS, ...offers)) as number[];
       const runs = commits.map((one, at) => ({ ...one, atMs: began[at] as number }));
       for (const [at, { keys, atMs, takesMs }] of runs.entries()) {
         expect(atMs).toBeLessThanOrEqual(Math.max(0, ...began.slice(0, at)) + longestMs);
@@ -134,7 +140,7 @@ test('commits never share a key, and the oldest waits only for those that are ru
 });
 
 test('an overloaded key sheds commits and keeps its rate, and their other keys stay usable', async () => {
-  const { time, offer } = createQueue(2_000);
+  const { time, offer } = createQueue(/* timeoutMs */ 2_000);
   const offered = [];
   // For 3 s, commits arrive four times faster than the hot key can run them, so it can finish 150.
   for (let n = 0; n < 600; n++) {
@@ -150,7 +156,7 @@ test('an overloaded key sheds commits and keeps its rate, and their other keys s
 });
 
 test('a commit that has waited for a key gets a permit before those that came later', async () => {
-  const { time, offer } = createQueue(5_000);
+  const { time, offer } = createQueue(TIMEOUT_MS);
   const begun: string[] = [];
   const begin = (keys: string, takesMs: number) =>
     offer(keys, () => (begun.push(keys), sleep(time.timers, takesMs)));
@@ -165,18 +171,24 @@ test('a commit that has waited for a key gets a permit before those that came la
 });
 
 test('a commit that does not finish delays the next commit on its key by one second', async () => {
-  expect(await measureStartTimes(5_000, ['a', 30_000], ['a', 10], ['a', 10])).toEqual([
+  expect(await measureStartTimes(TIMEOUT_MS, ['a', 30_000], ['a', 10], ['a', 10])).toEqual([
     0, 1_000, 1_010,
   ]);
 });
 
 test('commits of a burst wait until their deadline, and are not shed', async () => {
-  const began = await measureStartTimes(500, ['a', 200], ['a', 200], ['a', 200], ['a', 200]);
+  const began = await measureStartTimes(
+    /* timeoutMs */ 500,
+    ['a', 200],
+    ['a', 200],
+    ['a', 200],
+    ['a', 200],
+  );
   expect(began).toEqual([0, 200, 400, 'TIMED_OUT']);
 });
 
 test('a canceled commit returns its permit, or stops waiting for one', async () => {
-  const { time, offer } = createQueue(5_000);
+  const { time, offer } = createQueue(TIMEOUT_MS);
   const hanging = Array.from({ length: 300 }, (_, n) => offer(`${n}`, () => new Promise(() => {})));
   const last = offer('last', async () => {});
   await time.advance(100);
@@ -188,7 +200,7 @@ test('a canceled commit returns its permit, or stops waiting for one', async () 
 
 test('at five times its capacity a node keeps its rate of commits, and none times out', async () => {
   const [capacityPerMs, overloadMs] = [0.5, 12_000];
-  const { time, offer } = createQueue(5_000);
+  const { time, offer } = createQueue(TIMEOUT_MS);
   // The running commits share one processor equally. The map has the fraction of work that each has
   // left.
   const running = new Map<() => void, number>();
@@ -216,17 +228,18 @@ test('at five times its capacity a node keeps its rate of commits, and none time
 /** How many of a burst of commits begin at each of these times. */
 async function countStartsAt(timesMs: number[], takesMs: number): Promise<number[]> {
   const burst = Array.from({ length: 200 }, (_, n): [string, number] => [`${n}`, takesMs]);
-  const began = await measureStartTimes(5_000, ...burst);
+  const began = await measureStartTimes(TIMEOUT_MS, ...burst);
   return timesMs.map((ms) => began.filter((at) => at === ms).length);
 }
 
 test('a node runs 16 commits at once at first, and doubles that only while commits end within a second', async () => {
   expect(await countStartsAt([0, 100, 200], 100)).toEqual([16, 32, 64]);
+  // A commit that takes over a second gives up its permit at that time, without raising the limit.
   expect(await countStartsAt([0, 1_000, 2_000], 1_200)).toEqual([16, 16, 16]);
 });
 
 test('a node runs fewer commits again when they run out of time', async () => {
-  const { time, offer } = createQueue(500);
+  const { time, offer } = createQueue(/* timeoutMs */ 500);
   let begun = 0;
   const burst = async (name: string, takesMs: number): Promise<number> => {
     begun = 0;
@@ -245,7 +258,7 @@ test('a node runs fewer commits again when they run out of time', async () => {
 });
 
 test('commits that wait for silent replicas return their permits, so that other commits can run', async () => {
-  const { time, offer } = createQueue(5_000, true);
+  const { time, offer } = createQueue(TIMEOUT_MS, /* areSilent */ true);
   for (let n = 0; n < 100; n++) offer(`${n}`, () => new Promise(() => {}));
   const last = offer('last', async () => {});
   await time.advance(600);
@@ -253,7 +266,8 @@ test('commits that wait for silent replicas return their permits, so that other 
 });
 
 test('commits keep their permits if all peers are silent, because this node may be the cause', async () => {
-  const { time, offer, members } = createQueue(5_000, true);
+  const { time, offer, members } = createQueue(TIMEOUT_MS, /* areSilent */ true);
+  // `members` are all peers of this node, as opposed to the replicas of one key.
   members[0] = { isSilentOrSuspected: () => true };
   for (let n = 0; n < INITIAL_COMMIT_WINDOW; n++) offer(`${n}`, () => new Promise(() => {}));
   const last = offer('last', async () => {});
@@ -262,7 +276,7 @@ test('commits keep their permits if all peers are silent, because this node may 
 });
 
 test('the rounds of a canceled commit go on for one second, not until its deadline', () => {
-  const { time, offer } = createQueue(5_000);
+  const { time, offer } = createQueue(TIMEOUT_MS);
   const { request } = offer('k', () => new Promise(() => {}));
   request.cancel();
   expect(request.abandonAtMs).toBe(time.clock.monotonicMs() + 1_000);

@@ -1,5 +1,12 @@
 // Checks the order of the steps of one commit through intents. There are no replicas: a stub for
 // `KeyOperations.writeStep` answers each Paxos round as a `Script` says, and records the step.
+//
+// The recorded steps are `propose KIND` for a round on the decision, `apply KEY` and `drop KEY` for
+// resolving an intent as committed or aborted, and `delete` for deleting the decision. "with
+// prepare" marks a round that cannot skip the prepare phase.
+//
+// A commit's result is `applied`, `lost` (a check failed) or `never` (it was aborted). Times are
+// milliseconds from the start of the test.
 
 import { describe, expect, test } from 'vitest';
 import type { CoordinatorContext } from '../../../src/coordinator/context.js';
@@ -148,6 +155,7 @@ describe('an attempt that places all its intents', () => {
     expect(counts).toEqual({ committed: 1, lost: 0, aborted: 0 });
   });
 
+  // `isLost` marks an abort that was caused by a failed check.
   test.each([ABORTED, { kind: 'aborted', isLost: true } as const])(
     'drops its intents if the transaction is already decided as %j',
     async (earlierDecision) => {
@@ -173,7 +181,7 @@ describe('an attempt that places all its intents', () => {
     });
   });
 
-  test('ignores a horizon above its id only if it is fresh and the horizon is in the future', async () => {
+  test('is reported as forgotten if the horizon is above its id, unless it is fresh and the horizon is further ahead than any clock may be', async () => {
     const horizonMs = MAX_DRIFT_MS + 1;
     const forgotten = { code: 'REFUSED', outcome: 'unknown' };
     expect((await commit({ horizonMs })).answer.result).toBe(RESULT_CODES.applied);

@@ -1,6 +1,17 @@
 // Each of `CASES` is a scene that tests one rule of commits through intents. The scene records what
 // clients see, and laws.ts checks that history against *laws*, such as `serializable`. All laws
 // must hold with the real code, and one law must be broken when the case's defect is planted.
+//
+// The laws: `serializable` (some serial order explains all results), `atomic-commit` (a commit
+// takes effect fully and as reported, or not at all), `commits-visible` (reads see an acknowledged
+// commit) and `atomic-backup` (a backup has all of a transaction or none of it).
+//
+// `around` replaces a method until the test ends. Each `pause…` function returns a gate that pauses
+// the next commit at that step. After `refusing.all.add('n3 a')`, n3 refuses all calls for the key
+// `a`, and with `refusing.writes` only writes. `decision` stands for any decision's key.
+// `withoutStages` forces intents, `withoutEarlyResolution` also resolves them only after the
+// decision, and `withoutSettling` turns off the cleanup of abandoned transactions. A decision of
+// the kind `applied` is a commit, and lists no keys once it has been deleted.
 
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -206,7 +217,12 @@ const CASES: readonly Case[] = [
         return result;
       }),
     scene: (actions) =>
-      actions.commitWithPause(pauseBeforeDecision(), () => actions.writeOverIntent(), ['a'], ['b']),
+      actions.commitWithPause(
+        pauseBeforeDecision(),
+        () => actions.writeOverIntent(),
+        /* checks */ ['a'],
+        /* writes */ ['b'],
+      ),
   },
   {
     defect: 'a commit is answered before it is applied',
@@ -238,7 +254,7 @@ const CASES: readonly Case[] = [
       actions.commitWithPause(
         pauseAndLoseResponse(),
         () => actions.sim.sleep(100).then(() => actions.readBoth()),
-        [],
+        /* checks */ [],
       ),
   },
   {
@@ -262,6 +278,7 @@ const CASES: readonly Case[] = [
         },
       ),
     async scene(actions) {
+      // A read of `b` finds the intent, and is paused until the decision has been forgotten.
       const looking = new Gate();
       around(DecisionRounds, 'read', (read, given) => looking.pass().then(() => read(...given)));
       let reading = Promise.resolve();
@@ -293,6 +310,7 @@ const CASES: readonly Case[] = [
         decodeDecision(key, sim.machine('n1').disk.holds(recordKey(key))),
       ),
     async scene(actions) {
+      // Only n1 accepts the commit, so it is not chosen. The retry then decides without n1.
       actions.refusing.all.add('n2 decision').add('n3 decision');
       const gate = pauseAndLoseResponse();
       await actions.commitWithPause(gate, async () => {
@@ -316,7 +334,11 @@ const CASES: readonly Case[] = [
       around(IntentCommits, 'deleteDecision', async () => {});
       // Of two records with the same ballot, the second wins only half of the time, so repeat.
       for (let i = 0; i < 12; i++)
-        await actions.commitWithPause(pauseAndLoseResponse(), () => actions.readBoth(), []);
+        await actions.commitWithPause(
+          pauseAndLoseResponse(),
+          () => actions.readBoth(),
+          /* checks */ [],
+        );
     },
   },
   {
@@ -365,7 +387,7 @@ const CASES: readonly Case[] = [
       await actions.commitWithPause(gate, async () => {
         await actions.writeWhereIntentIsMissing('b');
         const machine = sim.machine(lost);
-        machine.crash(true);
+        machine.crash(/* powerLoss */ true);
         machine.disk.restore(new SortedEntries(), 'intact');
         machine.start();
         await sim.until(() => machine.node?.replica.connected === true);
@@ -378,6 +400,7 @@ const CASES: readonly Case[] = [
 ];
 
 function findBrokenLaws(one: Case, { isPlanted }: { isPlanted: boolean }): Promise<string[]> {
+  // Tombstones are dropped quickly, and anti-entropy never repairs what a scene sets up.
   const tempo = { horizonLagMs: 1_500, horizonEveryMs: 300, antiEntropyMs: 3_600_000 };
   return withSimCluster(3, tempo, async (sim) => {
     withoutSettling();

@@ -84,19 +84,22 @@ test.each([
 test('a list that is too long or cut inside an item yields nothing', () => {
   const list = joinList([KEY, KEY]);
   expect([
-    splitList(list, 1),
+    splitList(list, /* maxItems */ 1),
     splitList(list.subarray(0, -1), 2),
     splitList(list.subarray(0, -2), 2),
   ]).toEqual([[], [], []]);
 });
 
 test('a reader returns no bytes from beyond its list, even if their buffer has more', () => {
+  // The list starts after three spare bytes. The reader gets a view without the first, and skips
+  // two.
   const list = joinList([KEY, NO_BYTES, TIME], 3);
   const readAll = (end: number) => {
     const reader = new ListReader(list.subarray(1, end), 2);
     return [reader.next(), reader.next(), reader.next(), reader.next(), reader.isAtEnd];
   };
   expect(readAll(list.length)).toEqual([KEY, NO_BYTES, TIME, undefined, true]);
+  // Every cut inside the last item, or inside its length prefix of four bytes.
   for (let cut = 1; cut < 4 + TIME.length; cut++)
     expect(readAll(list.length - cut)).toEqual([KEY, NO_BYTES, undefined, undefined, false]);
 });
@@ -145,8 +148,9 @@ test.each<[string, (excess: number) => TransactionItem[]]>([
   expect(checkItems(createItems(1), START_MS, DEFAULT_LIMITS)?.message).toContain(message);
 });
 
-const DECISION_KEY = decisionKey(KEY, versionAt(0), false);
+const DECISION_KEY = decisionKey(KEY, versionAt(0), /* keyGroups */ false);
 const APPLIED: Decision = { kind: 'applied', version: versionAt(5), keys: [KEY] };
+/** The result of a prepare phase that has found no decision. */
 const PREPARED = {
   record: undefined,
   horizon: ZERO_VERSION,
@@ -178,6 +182,8 @@ test.each<Decision>([
 });
 
 test('a forgotten decision becomes an abort for a round that knows that the horizon predates the transaction', () => {
+  // The transaction's id is at time 0, so this horizon has passed it, and the decision is
+  // `forgotten`.
   const horizon = versionAt(10);
   const step = { kind: 'decide', proposed: APPLIED } as const;
   const record = proposeDecision(DECISION_KEY, step, { ...PREPARED, horizon });

@@ -15,6 +15,7 @@ function commit(kv: Kv<string>, ...keys: string[]) {
   return keys.reduce((tx, key) => tx.put(key, 'v'), kv.transaction()).commit();
 }
 
+/** Makes the fake node respond to its nth call 10 ms after the previous one. */
 function delayed(n: number): Behavior {
   return { kind: 'serve', delayMs: 20 + 10 * n };
 }
@@ -38,6 +39,7 @@ describe('a transaction keeps its position among the commits of its connection',
     const kv = await cluster.connect();
     const node = cluster.node('n1');
     node.script = upTo(4).map(delayed);
+    // Only the first four commits end during the test.
     node.behavior = delayed(100);
     let responses = 0;
     cluster.execute = () => (responses++ === 0 ? response : APPLIED);
@@ -61,6 +63,7 @@ describe('a transaction keeps its position among the commits of its connection',
 
 /** Plays a scene on three nodes with a round trip of 500 ms between them. A commit takes four. */
 function play(scene: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
+  // Turns off stages and guarded accepts, which would save round trips.
   withoutGuards();
   return withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
@@ -80,6 +83,7 @@ describe('when commits are slow', () => {
     play(async (kv, sim) => {
       if (earlierCommits > 0) await commit(kv, 'earlier');
       const committing = commit(kv, 'a', 'b');
+      // Host 0 is n1, the coordinator. It begins to lag while the commit is running.
       await sim.sleep(earlierCommits > 0 ? 10 : 1_000);
       sim.world.network.delay(CLIENT, 0, 150);
       await sim.until(() => kv.cluster().members.some(({ lagging }) => lagging));

@@ -1,3 +1,5 @@
+// Errors as a client without the SDK sees them, on one real node. Such a client makes its own
+// request ids, which are versions.
 import { randomBytes } from 'node:crypto';
 import { Client, credentials, status, type ServiceError } from '@grpc/grpc-js';
 import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
@@ -60,6 +62,7 @@ describe('a plain gRPC client', () => {
 
   test('gets ABORTED for an aborted put, and succeeds by following the message', async () => {
     const put = { key: Buffer.from('c'), value: Buffer.from('1'), consistency: 'LINEARIZABLE' };
+    // An outcome query for an id that has not arrived yet aborts that id.
     const version = nextId();
     await call('Outcome', { key: put.key, requestId: version });
     expect(await call('Put', { ...put, version })).toMatchObject({

@@ -33,6 +33,7 @@ function silenceWrites(fate: 'applied' | 'held back') {
     operation.onResponse = () => {};
     if (operation.kind.endsWith('outcome')) return undefined;
     if (fate === 'applied') return execute(operation);
+    // The late write gets a later deadline, so that only the outcome query can stop it.
     held.push(() =>
       execute(Object.assign(operation, { deadlineMs: operation.deadlineMs + 5_000 })),
     );
@@ -82,6 +83,7 @@ describe.each<[string, (kv: Kv<number>, options: TransactionOptions) => Promise<
       network.losesQueries = true;
       const startMs = sim.wallMs;
       const error = (await write(kv, { timeoutMs: 3_000 }).catch((e: unknown) => e)) as KvError;
+      // The timeout of 3 s, one second for the query, and a small margin.
       expect(sim.wallMs - startMs).toBeLessThan(4_100);
       network.losesQueries = false;
       const { result } = await kv.outcome(error.requestId as string);
@@ -97,6 +99,7 @@ test(
     const results = await Promise.all(upTo(200).map(() => kv.atomic('n', increment, TIMEOUT)));
     const entry = await kv.getEntry('n', LINEARIZABLE);
     expect(results.map(({ value }) => value)).toEqual(upTo(200).map(increment));
+    // Only the last call's value is stored, so only that call gets the stored version.
     expect(results.at(-1)?.version).toEqual(entry?.version);
     expect(results[0]?.version).not.toEqual(entry?.version);
   }),

@@ -1,5 +1,7 @@
 // How the SDK validates and queues transactions, and how a coordinator treats a request that finds
 // an intent. The tests run on simulated nodes, in virtual time.
+//
+// In a coordinator's `commits.counts`, `lost` counts the commits whose check failed.
 
 import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -127,6 +129,7 @@ describe('atomic on several keys', () => {
       const changes = [];
       for (const options of [{}, { ttlMs, keepTtl: true }, { ttlMs, keepTtl: true }, { ttlMs }])
         changes.push((await kv.atomic(['a', 'absent'], (values) => values, options)).changed);
+      // With `keepTtl`, `ttlMs` applies only while the key has no expiry.
       expect(changes).toEqual([false, true, false, true]);
     }));
 
@@ -151,7 +154,7 @@ describe('atomic on several keys', () => {
 
 /** Of two transactions, the older one has the lower start time, or else the lower id. */
 const createIntent = (startedWallMs: number, idMs: number): Intent => ({
-  decisionKey: decisionKey(bytes('k'), versionAt(idMs), false),
+  decisionKey: decisionKey(bytes('k'), versionAt(idMs), /* keyGroups */ false),
   startedWallMs,
   attempt: '',
   placedAt: versionAt(0),
@@ -190,21 +193,23 @@ describe('a request that is blocked by an intent', () => {
 
   test('waits for INTENT_WAIT_MS, or longer if commits are slow, but not at all if it is an older transaction', () =>
     withSimCluster(3, {}, async (sim) => {
+      // The blocking intent has the start time 5 and the id 5. `toBeCloseTo(x, -1)` allows 5 ms.
       for (const older of [createIntent(4, 6), createIntent(5, 4)])
         expect(await measureWait(sim, older)).toBe(0);
       for (const other of [intent, createIntent(6, 4)])
         expect(await measureWait(sim, other)).toBeCloseTo(INTENT_WAIT_MS, -1);
       expect(await measureWait(sim)).toBeCloseTo(INTENT_WAIT_MS - ALREADY_BLOCKED_MS, -1);
-      expect(await measureWait(sim, intent, 500)).toBeCloseTo(500, -1);
+      expect(await measureWait(sim, intent, /* commitMs */ 500)).toBeCloseTo(500, -1);
     }));
 
   test.each(['crashed', 'stopped answering'])('waits less if a member has %s', (fault) =>
     withSimCluster(3, {}, async (sim) => {
       await (await sim.connect()).putMany(Array.from({ length: 20 }, (_, at) => [`k${at}`, '']));
-      if (fault === 'crashed') sim.machine('n3').crash(false);
+      if (fault === 'crashed') sim.machine('n3').crash(/* powerLoss */ false);
       else sim.node('n3').replica.read = () => {};
       const waitedMs = await measureWait(sim, intent);
       expect(waitedMs).toBeGreaterThanOrEqual(COMMIT_MS);
+      // Clearly less than the full wait.
       expect(waitedMs).toBeLessThan(INTENT_WAIT_MS - 20);
     }),
   );
@@ -212,6 +217,7 @@ describe('a request that is blocked by an intent', () => {
   test('leaves its error in the status for as long as an intent from that time remains', () =>
     onOneNode(async (_, sim) => {
       const transactions = transactionsOn(sim);
+      // Two intents that are 10 and 30 ms old. The status reports the last error as `obstacle`.
       const intents = [10, 30].map((ageMs) => ({ sinceMs: sim.deadlineOn('n1', -ageMs) }));
       expect(transactions.status(intents)).toMatchObject({
         intents: 2,
