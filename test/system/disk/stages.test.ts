@@ -138,8 +138,8 @@ test('a commit that exists only as stages survives if one log loses its end and 
 
   const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
   for (const node of [n1, n2]) node.launch();
-  // Only n2 has the stage now. Start n3 once n2 has had the chance to abort wrongly: either its
-  // recovery says that it waits for n3 (`obstacle`), or n1 has logged that it lost writes.
+  // Of these two, only n2 has the stage. Start n3 once n2 has had the chance to abort wrongly:
+  // either its status says that it waits for n3 (`obstacle`), or n1 has logged its loss.
   await eventually('n2 waits for n3, or n1 knows of its loss', async () => {
     const status = await n2.status().catch(() => undefined);
     const isWaiting = status?.transactions?.obstacle.includes('bring back n3') === true;
@@ -186,9 +186,11 @@ test('with an undecided stage, a backup fails and advises an export, which fails
   expect(failed.stderr).toMatch(/^ {2}Try --salvage\. .*`kvctl doctor`\.$/m);
   const [salvaged, backup] = await Promise.all([
     kvctl([...args, '--salvage']),
+    // `-` writes to stdout, and `--give-up` limits how long the backup keeps trying.
     kvctl(['backup', '-', '--give-up', '1s', ...toN2AndN3]),
   ]);
   expect([salvaged.code, keysOf(salvaged.stdout)]).toEqual([0, ['other']]);
+  // The salvage warns that it may have saved old values for the two locked keys.
   expect(salvaged.stderr).toMatch(/locked 2 keys on n2, 2 keys on n3.*OLD values.*kvctl explain/);
   expect(backup.stderr).toMatch(/^error: .*kvctl export FILE/ms);
 });
