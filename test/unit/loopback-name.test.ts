@@ -49,6 +49,7 @@ test('the report follows the latest member list, with one warning', async () => 
   const grown = [...alone, { address: 'db2:1' }];
   for (const members of [alone, grown, grown]) await check.update(members);
   expect(check.address).toBe('127.0.1.1:1');
+  // Of two concurrent updates, the later one counts.
   await Promise.all([check.update(grown), check.update(alone)]);
   expect(check.address).toBe('');
   expect(warn).toHaveBeenCalledOnce();

@@ -26,13 +26,16 @@ const unused = (): never => {
   throw new Error('only pinged here');
 };
 
-/** A node whose two peers answer pings at once, and asks as `ask` does, from `connect` on. */
+/**
+ * Creates n1, whose clock is off by `skewMs`, with two fake peers. Once `connect` is called, they
+ * answer pings at once, and RPCs through `callRpc`.
+ */
 async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
   const time = createVirtualTime();
-  const tell: (() => void)[] = [];
+  const connectListeners: (() => void)[] = [];
   let connected = false;
   const peerTo = ({ id }: { readonly id: string }, events: PeerEvents): Peer => {
-    tell.push(() => events.onConnected());
+    connectListeners.push(() => events.onConnected());
     return {
       nodeId: id,
       get connected() {
@@ -83,7 +86,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
   );
   const connect = (): void => {
     connected = true;
-    for (const one of tell) one();
+    for (const one of connectListeners) one();
   };
   return { time, node, connect };
 }
@@ -91,7 +94,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
 test('a node that starts with a wrong clock is quarantined as soon as its peers are connected', async () => {
   const { time, node, connect } = await nodeAmong(
     async (kind) => (kind === 'introduce' ? introduced : NOT_READY),
-    600_000,
+    /* skewMs */ 600_000,
   );
   await time.runReady();
   expect(node.clockWatch.quarantined()).toBe(false);
@@ -122,14 +125,16 @@ test('a node stops without waiting for others that do not answer', async () => {
   const stopped = node.stop(0);
   await time.advance(100);
   await stopped;
+  // No timer is left.
   expect(time.waiting).toBe(0);
 });
 
-test('a member that has missed one announcement is not reported as apart for ever', () =>
+test('a member that has missed one announcement of the cluster identity is soon reachable again', () =>
   withSimCluster(2, {}, async (sim) => {
     const { replica } = sim.node('n2');
     const ask = replica.callRpc.bind(replica);
     replica.callRpc = async () => ({ kind: 'failed', code: 'TIMED_OUT', message: 'no answer' });
+    // Make n1 announce the identity again, while all RPCs to n2 fail.
     sim.node('n1').replica.clusterIdentity.onKnown();
     await sim.sleep(100);
     replica.callRpc = ask;

@@ -1,3 +1,6 @@
+// The detector computes the timeout of a gossip probe from the last 32 round trips: their mean plus
+// about 5.2 standard deviations. With the minimum deviation here, that is the mean plus 131 ms.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { FailureDetector } from '../../../src/core/cluster/failure-detector.js';
@@ -24,7 +27,8 @@ test('phi, the suspicion level of an accrual failure detector, is 8 at the timeo
       const meanMs = meanOf(measured);
       const deviationMs = Math.sqrt(meanOf(measured.map((ms) => (ms - meanMs) ** 2)));
       const y = (detector.timeoutMs - meanMs) / Math.max(deviationMs, BOUNDS.minDeviationMs);
-      // Akka's formula.
+      // Akka's formula for phi, at `y` standard deviations above the mean. Phi = 8 means that one
+      // response in 10^8 takes longer.
       expect(Math.log10(1 + Math.exp(y * (1.5976 + 0.070566 * y * y)))).toBeCloseTo(8, 1);
     }),
     { seed: 1 },

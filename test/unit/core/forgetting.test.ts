@@ -34,16 +34,23 @@ compareBytesByContent();
 // - A placeholder is an entry without a result, which stands for evicted requests up to its id.
 // - Writer tables keep evicted requests until their client says that they have ended.
 //
-// Times are in milliseconds from now.
+// A listed request has one of four results: `applied`, `added` (to a counter), `lost` (its
+// condition failed), or `never` (an outcome query arrived first and ruled it out). A table holds
+// 127 requests. Times are in milliseconds from now.
 const NOW_MS = 1_000_000;
-const DRIFT_MS = 500;
+const MAX_DRIFT_MS = 500;
+/** The time of the oldest request that may still be retried. */
 const OLDEST = -MAX_RETRY_AGE_MS;
+/** As the wall time before which a writer table drops its requests, this drops none. */
+const KEEP_ALL = 0;
 const { applied, added, lost, never } = RESULT_CODES;
 
+/** A version or request id. The two halves of its writer id identify the client. */
 function at(ms: number, writerLo = 1, writerHi = 0): Version {
   return { wallMs: NOW_MS + ms, logical: 0, writerHi, writerLo };
 }
 
+/** The table entry of a request by client `writer`. Its result has a version from writer 7. */
 function request(ms: number, result: number = applied, writer = 1): DedupEntry {
   return { id: at(ms, writer), result, version: at(ms + 1, 7) };
 }
@@ -61,6 +68,8 @@ function timesIn(table: Uint8Array | undefined): (number | string)[] {
 }
 
 describe('a floor', () => {
+  // `findFutureFloor` describes a floor that is ahead. Requests beyond its `thresholdMs`, three
+  // times maxDriftMs or 1,500 ms, are ahead too, and `listedCount` counts them.
   test.each([
     ['at maxDriftMs is not ahead', { floorMs: 500, requestTimes: [], ahead: undefined }],
     [
@@ -81,7 +90,7 @@ describe('a floor', () => {
     ],
   ])('%s', (_, { floorMs, requestTimes, ahead }) => {
     const requests = requestTimes.map((ms) => request(ms));
-    expect(findFutureFloor(encodeDedupTable(at(floorMs), requests), NOW_MS, DRIFT_MS)).toEqual(
+    expect(findFutureFloor(encodeDedupTable(at(floorMs), requests), NOW_MS, MAX_DRIFT_MS)).toEqual(
       ahead && { ...ahead, thresholdMs: NOW_MS + 1_500 },
     );
   });
@@ -108,13 +117,19 @@ describe('a floor', () => {
     ['new if only an ordinary request is above it', { listed: request(1), kind: 'new' }],
   ])('that is ahead leaves an unlisted request %s', (_, { listed, kind }) => {
     const table = encodeDedupTable(at(5_000), [listed]);
-    expect(lookUpRequest(table, at(0), false, findFutureFloor(table, NOW_MS, DRIFT_MS)).kind).toBe(
-      kind,
-    );
+    expect(
+      lookUpRequest(
+        table,
+        at(0),
+        /* isSerial */ false,
+        findFutureFloor(table, NOW_MS, MAX_DRIFT_MS),
+      ).kind,
+    ).toBe(kind);
   });
 });
 
 describe('a listed serial request', () => {
+  // Both requests are at time 0. That of client 1 is serial, and that of client 2 is not.
   const table = encodeDedupTable(ZERO_VERSION, [
     request(0, lost | SERIAL_FLAG),
     request(0, lost, 2),
@@ -194,6 +209,7 @@ test.each([
     { result: applied, afterMs: -2, untilMs: -1, isChange: false },
   ],
 ])('%s', (_, { result, afterMs, untilMs, isChange }) => {
+  // The request is at time 0. The period excludes `afterMs`, and includes `untilMs`.
   const table = encodeDedupTable(ZERO_VERSION, [request(0, result)]);
   expect(hasChangedAfter(table, at(afterMs), NOW_MS + untilMs)).toBe(isChange);
 });
@@ -222,22 +238,30 @@ describe('a table that records a request', () => {
     expect([floorOf(table), listAllTables(table).length]).toEqual([at(OLDEST), 2]);
     const kinds = [0, -1, -5].map((ms) => lookUpRequest(table, at(OLDEST + ms)).kind);
     expect(kinds).toEqual(['recorded', 'new', 'forgotten']);
+    // The client's next request, at time 1, says that its oldest request in flight is `openMs`
+    // older. `1 - OLDEST` just includes the moved request, and `-OLDEST` says that it has ended.
     const afterNext = (openMs: number) =>
-      lookUpRequest(recordRequest(table, request(1), NOW_MS, 0, openMs), at(OLDEST)).kind;
+      lookUpRequest(
+        recordRequest(table, request(1), NOW_MS, /* maxDriftMs */ 0, openMs),
+        at(OLDEST),
+      ).kind;
     expect([1 - OLDEST, -OLDEST].map(afterNext)).toEqual(['recorded', 'forgotten']);
   });
 
   test('keeps its writer tables if it drops nothing', () => {
     const writerTables = new WriterTables(NO_BYTES, ZERO_VERSION);
-    writerTables.update(at(-9), 0, request(-9));
-    const table = withWriterTables(encodeDedupTable(at(-9), [request(-8)]), writerTables.encode(0));
+    writerTables.update(at(-9), KEEP_ALL, request(-9));
+    const table = withWriterTables(
+      encodeDedupTable(at(-9), [request(-8)]),
+      writerTables.encode(KEEP_ALL),
+    );
     expect(lookUpRequest(recordRequest(table, next, NOW_MS), at(-9)).kind).toBe('recorded');
   });
 
   test('does not move a placeholder to a writer table', () => {
     const table = encodeDedupTable(ZERO_VERSION, [
       request(-501, UNKNOWN_RESULT),
-      ...consecutiveRequests(-500, 126),
+      ...consecutiveRequests(-500, MAX_DEDUP_ENTRIES - 1),
     ]);
     expect(listAllTables(recordRequest(table, next, NOW_MS))).toHaveLength(1);
   });
@@ -246,7 +270,7 @@ describe('a table that records a request', () => {
     const present = [...consecutiveRequests(-500, MAX_DEDUP_ENTRIES - 2), request(1_500)];
     const table = encodeDedupTable(at(5_000), [...present, request(6_000)]);
     const expected = encodeDedupTable(at(6_000), present.toSpliced(-1, 0, next));
-    expect(recordRequest(table, next, NOW_MS, DRIFT_MS)).toEqual(expected);
+    expect(recordRequest(table, next, NOW_MS, MAX_DRIFT_MS)).toEqual(expected);
   });
 
   test.each([
@@ -256,7 +280,7 @@ describe('a table that records a request', () => {
     'at $requestMs ms under a floor that is ahead leaves a placeholder for what it drops',
     ({ requestMs, firstTimes }) => {
       const full = encodeDedupTable(at(5_000), consecutiveRequests(-500));
-      const table = recordRequest(full, request(requestMs), NOW_MS, DRIFT_MS);
+      const table = recordRequest(full, request(requestMs), NOW_MS, MAX_DRIFT_MS);
       const times = timesIn(table);
       expect([times.slice(0, 3), times.length]).toEqual([firstTimes, MAX_DEDUP_ENTRIES]);
       expect([floorOf(table), listAllTables(table).length]).toEqual([at(5_000), 1]);
@@ -277,11 +301,13 @@ describe('a table that records a request', () => {
       { floorMs: OLDEST - 1, oldestRequestMs: -999, firstEntry: -998 },
     ],
   ])('%s', (_, { floorMs, oldestRequestMs, firstEntry }) => {
+    // The full table drops its oldest request, which becomes the floor. Two clocks may differ by
+    // twice maxDriftMs, so a floor after -1,000 ms may be ahead for another node.
     const table = recordRequest(
       encodeDedupTable(at(floorMs), consecutiveRequests(oldestRequestMs)),
       next,
       NOW_MS,
-      DRIFT_MS,
+      MAX_DRIFT_MS,
     );
     expect(timesIn(table)[0]).toBe(firstEntry);
   });
@@ -289,7 +315,7 @@ describe('a table that records a request', () => {
 
 function writerTablesOf(requests: readonly DedupEntry[]): WriterTables {
   const writerTables = new WriterTables(NO_BYTES, at(-100));
-  for (const one of requests) writerTables.update(one.id, 0, one);
+  for (const one of requests) writerTables.update(one.id, KEEP_ALL, one);
   return writerTables;
 }
 
@@ -302,6 +328,8 @@ describe('a set of writer tables', () => {
       request(5, applied, 2),
     ]);
     expect(timesIn(writerTables.findTable(at(0)))).toEqual([10, 20, 30]);
+    // The first argument only selects a writer. Writer 1 says that its requests before 20 ms have
+    // ended. The second update is for a writer without a table, and changes nothing.
     writerTables.update(at(0), NOW_MS + 20);
     writerTables.update(at(0, 1, 1), NOW_MS + 99);
     expect(writerTables.tables.map(timesIn)).toEqual([[5], [20, 30]]);
@@ -311,11 +339,11 @@ describe('a set of writer tables', () => {
   test("drops from a writer's full table only to make room", () => {
     const writerTables = writerTablesOf([]);
     writerTables.tables.push(encodeDedupTable(at(-1), consecutiveRequests(0)));
-    writerTables.update(at(0), 0);
+    writerTables.update(at(0), KEEP_ALL);
     expect(timesIn(writerTables.tables[0])[0]).toBe(0);
-    writerTables.update(at(0), 0, request(500));
+    writerTables.update(at(0), KEEP_ALL, request(500));
     expect(answeredIn(writerTables.tables[0] as Uint8Array)).toEqual([
-      ...consecutiveRequests(1, 126),
+      ...consecutiveRequests(1, MAX_DEDUP_ENTRIES - 1),
       request(500),
     ]);
   });
@@ -330,6 +358,9 @@ describe('a set of writer tables', () => {
       const bytes = writerTablesOf([request(10), request(20, applied, 2)]).encode(
         NOW_MS + oldestMs,
       );
+      // The floor that all writers share starts at -100, and rises to a dropped writer's last
+      // request. If no writer is left, nothing is stored, and the floor is that of the main table,
+      // here 99.
       const { floor, tables } = new WriterTables(bytes, at(99));
       expect([floor, tables.map(timesIn)]).toEqual([at(floorMs), times]);
     },
@@ -355,6 +386,7 @@ test.each([
   '$size bytes that announce $requests requests and $writers writers may be a table: $mayBeTable',
   ({ size, requests, writers, mayBeTable }) => {
     const bytes = new Uint8Array(size);
+    // A table starts with its floor (16 bytes) and these two counts. Each writer id takes 8 bytes.
     [bytes[16], bytes[17]] = [requests, writers];
     expect(mayBeDedupTable(bytes)).toBe(mayBeTable);
   },
@@ -362,7 +394,8 @@ test.each([
 
 test('a reader stops before the writer ids, even if the count of requests is too high', () => {
   const table = encodeDedupTable(at(0), [request(1)]);
-  table[16] = 2;
+  const requestCountOffset = 16;
+  table[requestCountOffset] = 2;
   const reader = new DedupTableReader(table);
   expect([reader.next(), reader.next()]).toEqual([true, false]);
 });

@@ -1,3 +1,6 @@
+// A partition's hash tree has three levels: the root, groups, and segments. `toggle` XORs a
+// record's digest, its first 8 bytes, into a segment, so the same call adds and removes a record.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
@@ -11,7 +14,7 @@ import {
   TREE_DIGEST_BYTES,
 } from '../../../src/core/hash-tree.js';
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
-import { partitionOf } from '../../../src/core/cluster/placement.js';
+import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { HEADER_BYTES } from '../../../src/core/records/record.js';
 import { allowSlowTests } from './slow-tests.js';
 
@@ -21,19 +24,19 @@ const header = fc.uint8Array({ minLength: HEADER_BYTES, maxLength: HEADER_BYTES 
 const segment = fc.nat(SEGMENTS - 1);
 
 interface Levels {
-  readonly whole: Uint8Array;
+  readonly root: Uint8Array;
   readonly groups: Uint8Array;
   readonly segments: Uint8Array;
 }
 
 function levelsOf(tree: HashTree): Levels {
-  const whole = new Uint8Array(TREE_DIGEST_BYTES);
+  const root = new Uint8Array(TREE_DIGEST_BYTES);
   const groups = new Uint8Array(GROUPS * TREE_DIGEST_BYTES);
   const segments = new Uint8Array(SEGMENTS * TREE_DIGEST_BYTES);
-  tree.writeRoot(whole, 0);
+  tree.writeRoot(root, 0);
   for (let i = 0; i < GROUPS; i++) tree.writeGroup(i, groups, i * TREE_DIGEST_BYTES);
   for (let i = 0; i < SEGMENTS; i++) tree.writeSegment(i, segments, i * TREE_DIGEST_BYTES);
-  return { whole, groups, segments };
+  return { root, groups, segments };
 }
 
 /** The XOR of `count` digests, beginning with number `from`. */
@@ -55,9 +58,9 @@ describe('a hash tree', () => {
         for (const [segmentIndex, record] of changes) one.toggle(segmentIndex, record);
         for (const [segmentIndex, record] of changes.toReversed())
           other.toggle(segmentIndex, record);
-        const { whole, groups, segments } = levelsOf(one);
-        expect(levelsOf(other)).toEqual({ whole, groups, segments });
-        expect(xor(groups, 0, GROUPS)).toEqual(whole);
+        const { root, groups, segments } = levelsOf(one);
+        expect(levelsOf(other)).toEqual({ root, groups, segments });
+        expect(xor(groups, 0, GROUPS)).toEqual(root);
         for (let group = 0; group < GROUPS; group++) {
           expect(xor(segments, group * SEGMENTS_PER_GROUP, SEGMENTS_PER_GROUP)).toEqual(
             groups.subarray(group * TREE_DIGEST_BYTES, (group + 1) * TREE_DIGEST_BYTES),
@@ -68,16 +71,16 @@ describe('a hash tree', () => {
     );
   });
 
-  test('is empty after all its records were removed, and has the digest of a single record', () => {
+  test('keeps no trace of a removed record, so its root is the digest of the only record left', () => {
     fc.assert(
       fc.property(segment, header, header, (segmentIndex, before, after) => {
         const tree = new HashTree();
         tree.toggle(segmentIndex, before);
         tree.toggle(segmentIndex, before);
         tree.toggle(segmentIndex, after);
-        const { whole, segments } = levelsOf(tree);
-        expect(whole).toEqual(after.subarray(0, TREE_DIGEST_BYTES));
-        expect(xor(segments, segmentIndex, 1)).toEqual(whole);
+        const { root, segments } = levelsOf(tree);
+        expect(root).toEqual(after.subarray(0, TREE_DIGEST_BYTES));
+        expect(xor(segments, segmentIndex, 1)).toEqual(root);
       }),
       { seed: 2, numRuns: 30 },
     );
@@ -99,6 +102,7 @@ describe('a hash tree', () => {
           const source = new HashTree();
           if (otherSegment === segmentIndex) source.toggle(segmentIndex, other);
           source.toggle(segmentIndex, after);
+          // The segment travels as bytes, from `source` to `decoded`.
           const decoded = new HashTree();
           const digest = new Uint8Array(TREE_DIGEST_BYTES);
           source.writeSegment(segmentIndex, digest, 0);
@@ -114,7 +118,8 @@ describe('a hash tree', () => {
   });
 
   test("takes under 8 MB for all partitions, and picks a key's segment by other hash bits than its partition", () => {
-    expect(256 * new HashTree().sizeBytes).toBeLessThan(8_000_000);
+    expect(PARTITIONS * new HashTree().sizeBytes).toBeLessThan(8_000_000);
+    // Bits 24 to 31 of the hash select the partition, and bits 13 to 23 the segment.
     expect([0, 0xffffff, 0xff001fff].map(segmentOf)).toEqual([0, SEGMENTS - 1, 0]);
     expect(partitionOf(0xff002000 as KeyHash) === 255 && segmentOf(0xff002000) === 1).toBe(true);
   });

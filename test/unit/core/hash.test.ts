@@ -1,3 +1,7 @@
+// `writeHash64(bytes, from, seed, out, offset)` hashes `bytes` from index `from` on, and writes the
+// 8-byte result to `out` at `offset`. `matchesHash64` takes the same arguments, and compares
+// instead. Both run in WebAssembly, and copy a long input in chunks into its memory, `mem`.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import xxhash from 'xxhash-wasm';
@@ -19,6 +23,7 @@ describe('the hashes', () => {
   test.each(VECTORS)('of "$text" are those of xxHash', (vector) => {
     const bytes = Buffer.from(vector.text);
     expect(hash32(bytes)).toBe(vector.hash32);
+    // The bytes before and after the hash must stay zero.
     const out = Buffer.alloc(10);
     writeHash64(bytes, 0, 0, out, 1);
     expect(out.toString('hex')).toBe(`00${vector.hash64}00`);
@@ -33,8 +38,8 @@ describe('the hashes', () => {
       fc.constantFrom(0, 0x7fffffff, 0x80000000, 0xffffffff),
     );
     fc.assert(
-      fc.property(bytes, seed, (text, by) => {
-        expect(hash32(text, by)).toBe(library.h32Raw(text, by));
+      fc.property(bytes, seed, (text, hashSeed) => {
+        expect(hash32(text, hashSeed)).toBe(library.h32Raw(text, hashSeed));
       }),
       { numRuns: 2_000, seed: 1 },
     );
@@ -76,6 +81,7 @@ describe('the hashes', () => {
   test('of a large value detach no buffer, which would make V8 discard its optimized code', () => {
     const { buffer } = mem;
     writeHash64(Buffer.alloc(3_000_000), 0, 0, Buffer.alloc(8), 0);
+    // Growing the memory would detach its old buffer, whose length would become 0.
     expect(buffer.byteLength).toBeGreaterThan(0);
   });
 

@@ -1,3 +1,7 @@
+// A node's clock issues stamps only up to its *limit*, a wall time that the node has stored on
+// disk, so that it can start above all earlier stamps after a crash. Beyond the limit, `stamp`
+// returns undefined. The option `after` is the version above which a new clock starts.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
@@ -162,6 +166,7 @@ describe('a hybrid clock', () => {
       limitMs: NOON_MS + 300,
       after: ZERO_VERSION,
     });
+    // `needsRaise(ms)` tells whether fewer than `ms` milliseconds are left below the limit.
     expect(clock.needsRaise(300)).toBe(false);
     expect(clock.needsRaise(301)).toBe(true);
     wallMs += 100;
@@ -179,14 +184,14 @@ describe('a hybrid clock', () => {
       fc.property(
         fc.integer({ min: 0, max: 1_000 }),
         fc.integer({ min: -3_600_000, max: 3_600_000 }),
-        (usedMs, wentMs) => {
+        (usedMs, jumpMs) => {
           let wallMs = NOON_MS;
           const limitMs = NOON_MS + 500;
           const options = { wallMs: () => wallMs, writer: WRITER, maxDriftMs: MAX_DRIFT_MS };
           const before = new HybridClock({ ...options, limitMs, after: ZERO_VERSION });
           wallMs += usedMs;
           before.stamp();
-          wallMs += wentMs;
+          wallMs += jumpMs;
           const after = new HybridClock({ ...options, limitMs, after: maxVersionAt(limitMs) });
           expect(after.stamp()).toBeUndefined();
           after.raiseLimit(after.nextLimitMs(500));
@@ -236,7 +241,7 @@ describe('a version that was seen', () => {
 
   test('is always accepted when the clock is already above it', () => {
     const clock = new HybridClock({
-      wallMs: () => expect.fail('looked'),
+      wallMs: () => expect.fail('the wall clock must not be read'),
       writer: WRITER,
       maxDriftMs: MAX_DRIFT_MS,
       after: at(NOON_MS, 3),
@@ -263,6 +268,7 @@ describe('the drift of a stamp', () => {
   test('that one healthy coordinator accepts is accepted by every healthy replica', () => {
     // A healthy clock is within the bound of the median of the cluster.
     const skew = fc.integer({ min: -MAX_DRIFT_MS, max: MAX_DRIFT_MS });
+    // The range includes stamps that are too old and too new for the coordinator.
     const drift = fc.integer({ min: -70_000, max: 2 * MAX_DRIFT_MS });
     fc.assert(
       fc.property(skew, skew, drift, (coordinator, replica, clientDrift) => {
@@ -276,6 +282,7 @@ describe('the drift of a stamp', () => {
 
   test('is bounded at a replica only for stamps that are ahead', () => {
     expect(acceptsCoordinatorStamp(at(0), NOON_MS, MAX_DRIFT_MS)).toBe(true);
+    // A replica allows three times the bound: one each for the client, the coordinator and itself.
     expect(acceptsCoordinatorStamp(at(NOON_MS + 1_500), NOON_MS, MAX_DRIFT_MS)).toBe(true);
     expect(acceptsCoordinatorStamp(at(NOON_MS + 1_501), NOON_MS, MAX_DRIFT_MS)).toBe(false);
   });

@@ -1,3 +1,12 @@
+// A replica takes each horizon through three steps. Once it is *promised*, the replica refuses new
+// writes at or below it. Once it is *sealed*, the replica refuses copies from other replicas too.
+// Once it is *committed*, tombstones at or below it are *hidden*: they count as absent. A sealed
+// horizon is *undecided* until it is committed or *released*, which undoes the seal.
+//
+// A step returns the new state, the same object if nothing changes, or undefined if it is refused.
+// The last argument of a commit or release is the horizon that the calling leader had the replicas
+// promise. If the replica has promised a higher one, another leader has taken over.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
@@ -121,6 +130,7 @@ test('a step that is not allowed is refused, and a repeated step changes nothing
 });
 
 test('a sealed horizon is committed if any replica has committed it, and released if none has', () => {
+  // The list has the committed horizon of each replica.
   expect(decideSealedHorizon(horizonAt(5), [NO_HORIZON, horizonAt(5), horizonAt(3)])).toBe(
     'commit',
   );
@@ -132,6 +142,7 @@ test('a sealed horizon is committed if any replica has committed it, and release
 test('horizons are read as they were written', () => {
   fc.assert(
     fc.property(states, (state) => {
+      // The bytes before and after the state must keep their filler, 7.
       const bytes = new Uint8Array(HORIZON_STATE_BYTES + 2).fill(7);
       writeHorizons(state, bytes, 1);
       expect(readHorizons(bytes, 1)).toEqual(state);

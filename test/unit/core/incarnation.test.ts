@@ -7,6 +7,7 @@ import {
   nextIncarnation,
 } from '../../../src/core/cluster/incarnation.js';
 
+/** An incarnation consists of a wall time and a random nonce. */
 const wallMs = fc.integer({ min: 0, max: 2 ** 47 });
 const nonce = fc.uint8Array({
   minLength: INCARNATION_NONCE_BYTES,

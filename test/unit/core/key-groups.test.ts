@@ -1,3 +1,6 @@
+// The second argument of `hashKey` and `findRangePartition` says whether the cluster has key
+// groups. A partition is the top 8 bits of a 32-bit hash, hence `>>> 24`.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { computeClusterId, hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
@@ -43,6 +46,7 @@ test('a key is in the partition of its group, and keeps its own hash in the low 
     fc.property(texts, (text) => {
       const [key, group] = [Buffer.from(text), /^[^{]*\{([^}]+)\}/.exec(text)?.[1]];
       expect(partitionWithGroups(text)).toBe(hash32(Buffer.from(group ?? text)) >>> 24);
+      // `>>> 0` keeps the low 32 bits. The bits above them adjust the partition for the group.
       expect(hashKey(key, true) >>> 0).toBe(hash32(key));
     }),
     SEEDED,
@@ -50,6 +54,7 @@ test('a key is in the partition of its group, and keeps its own hash in the low 
 });
 
 test("a group's name is hashed like a key, whatever its length and offset", () => {
+  // The hash reads 16 bytes at a time, so these lengths and offsets cross several such boundaries.
   for (let length = 1; length < 70; length++) {
     const name = '0123456789'.repeat(7).slice(0, length);
     const key = `${'x'.repeat(length % 19)}{${name}}/rest`;
@@ -58,6 +63,7 @@ test("a group's name is hashed like a key, whatever its length and offset", () =
 });
 
 test.each([
+  // `0` is the character after `/`, and `~` the one after `}`. An empty `lt` means no upper bound.
   { gte: 'user/{42}/', lt: 'user/{42}0', isWithin: true },
   { gte: 'user/{42}', lt: 'user/{42~', isWithin: true },
   { gte: 'user/{42}', lt: 'user/{42~\0', isWithin: false },
@@ -85,7 +91,9 @@ test('if a range has a partition, every key of the range is in it', () => {
 test("a cluster's id tells whether it has key groups", () => {
   fc.assert(
     fc.property(fc.string(), fc.boolean(), (name, keyGroups) => {
-      expect(hasKeyGroups(computeClusterId(name, [], 3, keyGroups))).toBe(keyGroups);
+      expect(
+        hasKeyGroups(computeClusterId(name, /* members */ [], /* replication */ 3, keyGroups)),
+      ).toBe(keyGroups);
     }),
     { seed: 1 },
   );

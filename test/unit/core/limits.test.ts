@@ -1,8 +1,10 @@
+// The outcome `none` of an error tells the caller that the request had no effect.
+
 import { describe, expect, test } from 'vitest';
 import { checkKey, checkValue, DEFAULT_LIMITS } from '../../../src/core/limits.js';
 
 describe('limits', () => {
-  test('accept keys of 1 to 4,096 bytes, and name the bound when they refuse one', () => {
+  test('accept keys of 1 to 4,096 bytes, and name the limit when they refuse one', () => {
     expect(checkKey(Buffer.alloc(1), DEFAULT_LIMITS)).toBeUndefined();
     expect(checkKey(Buffer.alloc(4_096), DEFAULT_LIMITS)).toBeUndefined();
     expect(checkKey(Buffer.alloc(0), DEFAULT_LIMITS)).toMatchObject({
@@ -16,7 +18,7 @@ describe('limits', () => {
     });
   });
 
-  test('accept values of up to 1 MiB, and name the bound when they refuse one', () => {
+  test('accept values of up to 1 MiB, and name the limit when they refuse one', () => {
     expect(checkValue(0, DEFAULT_LIMITS)).toBeUndefined();
     expect(checkValue(1_048_576, DEFAULT_LIMITS)).toBeUndefined();
     expect(checkValue(1_048_577, DEFAULT_LIMITS)).toMatchObject({

@@ -1,10 +1,19 @@
 // The decision of a Paxos round, `decide`, over sequences of requests on one key. A request's id is
 // a version, and ballots begin at 1,001 ms.
+//
+// A result is `applied`, `lost` (the condition failed, or a newer write shadows this one), `never`
+// (an outcome query arrived first and ruled the request out), or `forgotten` (the deduplication
+// table can no longer tell). A version above `maxAcceptedWallMs` comes from a faulty clock.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { decodeExpectation, encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { RESULT_CODES, floorOf, MAX_DEDUP_ENTRIES } from '../../../src/core/paxos/dedup-table.js';
+import {
+  RESULT_CODES,
+  floorOf,
+  MAX_DEDUP_ENTRIES,
+  UNKNOWN_RESULT,
+} from '../../../src/core/paxos/dedup-table.js';
 import {
   decide,
   type LinearChange,
@@ -54,7 +63,10 @@ class Register {
     if (decision.kind === 'forgotten') return { code: 'forgotten', version: undefined };
     this.record = decision.record;
     const { code, version } = decision.result;
-    return { code: change.kind === 'outcome' && code === 0 ? 'forgotten' : code, version };
+    return {
+      code: change.kind === 'outcome' && code === UNKNOWN_RESULT ? 'forgotten' : code,
+      version,
+    };
   }
 
   /** A plain write, as any replica stores it. */
@@ -73,12 +85,14 @@ class Register {
     return Buffer.from(fields.value).toString();
   }
 
+  /** The version that users see: that of the last change of the value. */
   get changed(): Version {
     const fields = decodeRecord(this.record as Uint8Array);
     return fields?.changed ?? (fields?.version as Version);
   }
 }
 
+/** A put, or a delete if `value` is undefined. With `expected`, it is a compare-and-set. */
 function write(value: string | undefined, expected?: Expectation): LinearChange {
   const next = value === undefined ? {} : { value: Buffer.from(value) };
   return { kind: 'write', next, ...(expected === undefined ? {} : { expect: expected }) };
@@ -124,6 +138,7 @@ describe('a round of a key', () => {
     });
     expect(register.run(at(2), write('b', { kind: 'absent' })).code).toBe(RESULT_CODES.lost);
     expect(decodeRecord(register.record as Uint8Array)?.expiresAtMs).toBe(1_500);
+    // The next round runs 1 ms later, at the expiry time.
     register.nowMs = 1_499;
     register.run(at(3), { kind: 'read' });
     expect(register.value).toBeUndefined();
@@ -191,6 +206,7 @@ describe('a round of a key', () => {
       const { record } = register;
       return { record, horizon: ZERO_VERSION, ballot, nowMs, maxAcceptedWallMs: nowMs };
     };
+    // A coordinator whose clock is an hour ahead overwrites the key.
     const above = decide({ key: KEY, id: at(nowMs), change: write('b') }, prepare(at(3_600_000)));
     if (above.kind === 'propose') register.record = above.record;
     const prepared = prepare(at(3_600_000, 1));
@@ -208,7 +224,7 @@ describe('a round of a key', () => {
     const nowMs = 1_000_000;
     const register = new Register();
     register.nowMs = 2 * nowMs;
-    register.plain('wrong');
+    register.plain('from a faulty clock');
     const decideAt = (logical: number, value: string, mayBeStored: boolean) => {
       const ballot = at(3 * nowMs, logical);
       const { record } = register;
@@ -226,6 +242,7 @@ describe('a round of a key', () => {
     const later = decideAt(5, 'later', true);
     expect(later).toMatchObject({ result: { code: RESULT_CODES.applied } });
     if (later.kind === 'propose') register.record = later.record;
+    // Both writes are older than `later`. Only the first may already be stored on a replica.
     expect(decideAt(4, 'found', true)).toMatchObject({ result: { code: RESULT_CODES.lost } });
     expect(decideAt(4, 'never found', false)).toMatchObject({
       result: { code: RESULT_CODES.applied },
@@ -236,7 +253,7 @@ describe('a round of a key', () => {
     const nowMs = 1_000_000;
     const register = new Register();
     register.nowMs = 2 * nowMs;
-    register.plain('wrong');
+    register.plain('from a faulty clock');
     const { record } = register;
     const ballot = at(3 * nowMs, 0);
     const prepared = {
@@ -255,7 +272,7 @@ describe('a round of a key', () => {
   test('applies a request once, however often and in whatever order it is sent', () => {
     const change = fc.oneof(
       fc.constant('plain' as const),
-      fc.record({ id: fc.integer({ min: 1, max: 30 }), asks: fc.boolean() }),
+      fc.record({ id: fc.integer({ min: 1, max: 30 }), isOutcomeQuery: fc.boolean() }),
     );
     fc.assert(
       fc.property(fc.array(change, { maxLength: 300 }), (steps) => {
@@ -267,10 +284,14 @@ describe('a round of a key', () => {
             register.plain(`p${i}`);
             continue;
           }
-          const { id, asks } = step;
+          const { id, isOutcomeQuery } = step;
+          // Ids are spread over the times of the ballots, so plain writes fall between them.
           const stamp = at(1_000 + id * 5);
           const before = register.value;
-          const answer = register.run(stamp, asks ? { kind: 'outcome' } : write(`w${id}.${i}`));
+          const answer = register.run(
+            stamp,
+            isOutcomeQuery ? { kind: 'outcome' } : write(`w${id}.${i}`),
+          );
           if (register.value !== before) applied.set(id, (applied.get(id) ?? 0) + 1);
           if (answer.code === 'forgotten') continue;
           const first = answers.get(id) ?? answer.code;
@@ -294,6 +315,7 @@ test('an expectation is decoded as it was encoded, and other bytes are refused',
   for (const expectation of expectations) {
     expect(decodeExpectation(encodeExpectation(expectation))).toEqual(expectation);
   }
+  // The first byte is the kind. These have an unknown kind, or the wrong length for theirs.
   for (const bytes of [[], [0], [1, 2], [3, 0], [4]]) {
     expect(decodeExpectation(Uint8Array.from(bytes))).toBeUndefined();
   }

@@ -1,3 +1,7 @@
+// A memory plan divides a node's memory budget among its buffers, caches and indexes. `tableBytes`
+// is the memory that LevelDB's tables need, which the key index cannot use. `planDefaultMemory`
+// takes the machine's memory, and budgets half of it, up to 1,536 MiB.
+
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
@@ -26,7 +30,7 @@ test('a memory plan leaves 148 MiB, and room for garbage, beside its buffers, ca
       ];
       expect(Math.min(...parts)).toBeGreaterThanOrEqual(4 * MIB);
       // A node's base memory is 156 MiB. It includes the first 8 MiB of the block cache, which
-      // leaves 148.
+      // leaves 148. Garbage gets an eighth of the rest, up to 128 MiB.
       const garbageBytes = Math.min(Math.floor((totalBytes - 156 * MIB) / 8), 128 * MIB);
       expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(
         148 * MIB + garbageBytes,

@@ -23,6 +23,7 @@ function fullestOf(size: number, cluster: number): number {
 test.each([9, 30, 100])('the manual states how much the fullest of %i nodes holds', (size) => {
   const ratios = Array.from({ length: CLUSTERS }, (_, cluster) => fullestOf(size, cluster));
   ratios.sort((a, b) => a - b);
+  // A row of the manual's table: the cluster's size, the median ratio, and the worst ratio.
   const cells = [size, ratios[CLUSTERS / 2]?.toFixed(1), ratios.at(-1)?.toFixed(1)];
   const page = readFileSync('cluster/docs/growing.md', 'utf8').replaceAll(/ +/g, ' ');
   expect(page).toContain(`| ${cells.join(' | ')} |`);

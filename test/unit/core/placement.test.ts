@@ -1,3 +1,6 @@
+// `placement.preference[partition]` lists the replicas of a partition, as indexes into
+// `placement.members`. `factor` is the replication factor.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
@@ -50,7 +53,7 @@ describe('a partition', () => {
   test('holds about as many keys as every other', () => {
     const counts = Array.from({ length: PARTITIONS }, () => 0);
     for (let i = 0; i < 100 * PARTITIONS; i++) {
-      const partition = partitionOf(hashKey(Buffer.from(`user${i}`), false));
+      const partition = partitionOf(hashKey(Buffer.from(`user${i}`), /* keyGroups */ false));
       counts[partition] = (counts[partition] as number) + 1;
     }
     // 100 each on average, with 5 standard deviations in either direction.
@@ -85,6 +88,7 @@ describe('a partition', () => {
           const most = Math.max(...chosen.map(count));
           for (const zone of zones) {
             const size = members.filter((each) => each.zone === zone).length;
+            // A zone may be two or more replicas behind only if all its members are already chosen.
             if (count(zone) < most - 1) expect(count(zone)).toBe(size);
           }
           const spread = Math.min(zones.size, list.length);
@@ -162,6 +166,7 @@ describe('placement', () => {
     ];
     const [count, factor] = [9, 3];
     const share = (PARTITIONS * factor) / count;
+    // The standard deviation of a member's partition count under random placement (binomial).
     const deviation = Math.sqrt(share * (1 - factor / count));
     let squares = 0;
     let samples = 0;
@@ -186,7 +191,7 @@ test('the partitions of known keys match the golden file', () => {
   expectGolden(
     'partitions.txt',
     texts.map((text) => {
-      const hash = hashKey(Buffer.from(text), false);
+      const hash = hashKey(Buffer.from(text), /* keyGroups */ false);
       const name = text.length > 32 ? `${text.slice(0, 4)}... (${text.length})` : text;
       return `"${name}" ${hash.toString(16).padStart(8, '0')} ${partitionOf(hash)}`;
     }),

@@ -1,3 +1,9 @@
+// A `ReadTally` decides a read without I/O. It is told each response, and `next` returns a step:
+// `ask` or `repair` a replica, `wait`, or one of four ends. Those are `respond`, `missed` (too few
+// replicas), `stale` (all are below `minVersion`), and `differ` (the replicas disagree, and this
+// read may not repair them). `start` asks the first replica for its record, and the others that are
+// needed for their headers. The last argument of `onFound` and `onAbsent` is the replica's horizon.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ReadTally, type ReadStep } from '../../../src/core/quorums/read-tally.js';
@@ -8,8 +14,9 @@ import { allowSlowTests } from './slow-tests.js';
 allowSlowTests();
 
 const KEY = Buffer.from('k');
-const NONE = new Uint8Array(0);
+const NO_MIN_VERSION = new Uint8Array(0);
 
+/** Every third version is a tombstone. */
 function recordOf(version: number): Uint8Array {
   return encodeRecord(KEY, {
     version: { ...ZERO_VERSION, wallMs: version },
@@ -48,6 +55,7 @@ interface Ran {
   readonly record: Uint8Array | undefined;
   /** What the replicas hold at the end. */
   readonly held: readonly number[];
+  /** Whether any call failed. */
   readonly failed: boolean;
 }
 
@@ -55,13 +63,15 @@ interface Ran {
 function run({ held, needed, minVersion, failures, answerOrder, hedgeAt }: Case): Ran {
   const disks = [...held];
   const order = [...disks.keys()];
-  const min = minVersion === 0 ? NONE : encodeVersion({ ...ZERO_VERSION, wallMs: minVersion });
+  const min =
+    minVersion === 0 ? NO_MIN_VERSION : encodeVersion({ ...ZERO_VERSION, wallMs: minVersion });
   const tally = new ReadTally(needed, order, min);
   const waiting: { slot: number; what: 'record' | 'header' | 'repair' }[] = [];
   let failed = false;
   let answers = 0;
 
-  const take = (step: ReadStep): boolean => {
+  /** Sends the call that a step asks for. Returns false if the step is not a call. */
+  const sendCall = (step: ReadStep): boolean => {
     if (step.kind === 'ask' || step.kind === 'repair') {
       const isRead = step.kind === 'ask';
       const busy = waiting.some(
@@ -82,7 +92,7 @@ function run({ held, needed, minVersion, failures, answerOrder, hedgeAt }: Case)
     if (answers === hedgeAt) {
       tally.onOverdue((waiting[0] as (typeof waiting)[number]).slot);
       let step = tally.next();
-      while (take(step)) step = tally.next();
+      while (sendCall(step)) step = tally.next();
       if (step.kind === 'respond')
         return { end: step.kind, record: tally.record, held: disks, failed };
     }
@@ -110,7 +120,7 @@ function run({ held, needed, minVersion, failures, answerOrder, hedgeAt }: Case)
     }
     for (;;) {
       const step = tally.next();
-      if (take(step)) continue;
+      if (sendCall(step)) continue;
       if (step.kind === 'respond' || step.kind === 'missed' || step.kind === 'stale') {
         return { end: step.kind, record: tally.record, held: disks, failed };
       }
@@ -184,18 +194,18 @@ test('a read fails only if a replica failed, and is stale only if all replicas a
 });
 
 test('an absent key satisfies a minVersion of zero', () => {
-  const tally = new ReadTally(1, [0], encodeVersion(ZERO_VERSION));
+  const tally = new ReadTally(/* needed */ 1, /* slots */ [0], encodeVersion(ZERO_VERSION));
   tally.start();
   tally.onAbsent(0, undefined);
   expect(tally.next().kind).toBe('respond');
 });
 
 test('another replica is asked for the whole record only if the first one can no longer send it', () => {
-  const tally = new ReadTally(2, [0, 1, 2], NONE);
+  const tally = new ReadTally(/* needed */ 2, [0, 1, 2], NO_MIN_VERSION);
   tally.start();
   tally.onFailed(1);
   expect(tally.next()).toEqual({ kind: 'ask', slot: 2, part: 'header' });
-  const other = new ReadTally(2, [0, 1, 2], NONE);
+  const other = new ReadTally(/* needed */ 2, [0, 1, 2], NO_MIN_VERSION);
   other.start();
   other.onFailed(0);
   expect(other.next()).toEqual({ kind: 'ask', slot: 2, part: 'record' });
@@ -226,6 +236,7 @@ describe('a read that may not repair replicas', () => {
   test('does not return a record if its only holder has since lost data', () => {
     const tally = startLinearizableRead();
     tally.onFound(0, headerOf(recordOf(2)), recordOf(2), undefined);
+    // The replica in slot 0 turns out to have lost data.
     tally.discard(0);
     tally.onFound(1, headerOf(recordOf(1)), undefined, undefined);
     expect(tally.next()).toMatchObject({ kind: 'ask', slot: 2 });
@@ -236,7 +247,7 @@ describe('a read that may not repair replicas', () => {
 
 /** Returns the started tally of a LINEARIZABLE read, which needs two of three replicas to agree. */
 function startLinearizableRead(): ReadTally {
-  const tally = new ReadTally(2, [0, 1, 2], NONE, true);
+  const tally = new ReadTally(/* needed */ 2, [0, 1, 2], NO_MIN_VERSION, /* needsAgreement */ true);
   tally.start();
   return tally;
 }

@@ -1,5 +1,10 @@
 // Boundary cases of records, horizons, versions and the hybrid logical clock. The general
 // properties are in record.test.ts, horizon.test.ts, version.test.ts and hlc.test.ts.
+//
+// A record has a header of 25 bytes, which starts with an 8-byte digest. Its optional fields are an
+// expiry time (6 bytes), `changed` (the version that users see, 16 bytes), a deduplication table,
+// an intent, and `leased` (it holds a ballot lease). A *proposal* is a record that a Paxos round
+// wrote.
 
 import { describe, expect, test } from 'vitest';
 import xxhash from 'xxhash-wasm';
@@ -118,6 +123,8 @@ describe('a record', () => {
   );
 
   test.each([
+    // `facts` says whether the record is plain, has an intent, and is a tombstone that may be
+    // dropped.
     ['expires is plain', { fields: { expiresAtMs: 99 }, facts: [true, false, false] }],
     [
       'is a tombstone is plain, and may be dropped',
@@ -150,6 +157,7 @@ describe('a record', () => {
   });
 
   test('wins a tie of versions if it is a tombstone, and otherwise if it has an intent', () => {
+    // Several values, so that the order cannot come from the digests by chance.
     for (const byte of [1, 2, 3, 4, 5, 6]) {
       const value = Buffer.of(byte);
       const version = at(byte);
@@ -182,6 +190,7 @@ describe('a record', () => {
       { held: { version: at(11), intent }, sent: {}, counts: false },
     ],
   ])('that a replica keeps %s', (_, { held, sent, counts }) => {
+    // The replica was sent `sent`, but keeps `held`. May it still acknowledge the write?
     expect(countsAsStored(recordOf(held), recordOf(sent))).toBe(counts);
   });
 });
@@ -215,7 +224,7 @@ describe('a horizon', () => {
     expect([horizon, NO_HORIZON].map(horizonVersion)).toEqual([at(10), ZERO_VERSION]);
   });
 
-  test('is in order only if no step is ahead of the one before', () => {
+  test('state is in order only if promised >= sealed >= committed', () => {
     const states = [{}, { promised: horizon }, { sealed: horizon }, { committed: horizon }];
     const inOrder = states.map((state) => isInOrder({ ...NO_HORIZONS, ...state }));
     expect(inOrder).toEqual([true, true, false, false]);
@@ -317,6 +326,8 @@ describe('a clock', () => {
     ({ observedMs, limitMs, needsRaise }) => {
       const clock = new HybridClock({ ...options, limitMs: 110, after: ZERO_VERSION });
       clock.observe(at(observedMs));
+      // The next limit is 30 ms beyond the wall clock, or the observed time if that is higher. A
+      // raise is needed once fewer than 10 ms are left below the present limit of 110.
       expect([clock.nextLimitMs(30), clock.needsRaise(10)]).toEqual([limitMs, needsRaise]);
     },
   );

@@ -24,8 +24,8 @@ const KEY = Buffer.from('city/NL/Utrecht');
 const KEY_HASH = hash32(KEY);
 
 /**
- * Records of one key with few different versions and values, so that ties are common. Only a
- * cloned process could make them.
+ * Records of one key with few different versions and values, so that ties are common. In practice,
+ * only a cloned process could give two different records the same version.
  */
 const rivals = fc
   .record({ wallMs: fc.integer({ min: 1, max: 2 }), value: fc.uint8Array({ maxLength: 1 }) })
@@ -51,6 +51,7 @@ describe('a record', () => {
       fc.property(keys, recordFields, (key, fields) => {
         const record = encodeRecord(key, fields);
         const decoded = decodeRecord(record) as RecordFields;
+        // Convert Buffers to plain arrays, and fill in the default, so that `toEqual` can compare.
         const { value, dedupTable, leased = false } = decoded;
         const listed = dedupTable === undefined ? {} : { dedupTable: new Uint8Array(dedupTable) };
         const found = { ...decoded, ...listed, leased, value: new Uint8Array(value) };
@@ -132,6 +133,7 @@ describe('arbitrary bytes', () => {
         fc.uint8Array({ maxLength: 200 }),
         fc.integer({ min: 0, max: 15 }),
         (bytes, flags) => {
+          // The flags follow the digest. Random flags would mostly be unknown, and refused at once.
           if (bytes.length > DIGEST_BYTES) bytes[DIGEST_BYTES] = flags;
           const decoded = decodeRecord(bytes);
           if (decoded !== undefined) {
@@ -223,6 +225,7 @@ describe('the merge rule', () => {
 test('the format of records on disk matches the golden file', () => {
   const plain = { version: version(1_700_000_000_000), tombstone: false };
   const dedupTable = encodeDedupTable(version(1_600_000_000_000), [
+    // The result codes are only sample bytes.
     { id: version(1_650_000_000_000), result: 3, version: version(1_660_000_000_000) },
     { id: version(1_670_000_000_000), result: 255, version: ZERO_VERSION },
   ]);

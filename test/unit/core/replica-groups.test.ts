@@ -1,3 +1,7 @@
+// A replica group is a set of a node's partitions that have the same other replicas, `others`. A
+// starting node has its incarnation stored by some of those, the *recorders*. At its next start it
+// asks some, the *witnesses*, to learn whether it has lost data. If so, it rebuilds from *sources*.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hasPartition } from '../../../src/core/cluster/partition-set.js';
@@ -33,14 +37,17 @@ const SEEDED = { seed: 6, numRuns: 60 };
 const byName = (a = '', b = ''): number => (a < b ? -1 : 1);
 
 /** All sets of `count` of these ids. */
-function choices(ids: readonly string[], count: number): Set<string>[] {
+function subsetsOf(ids: readonly string[], count: number): Set<string>[] {
   if (count === 0) return [new Set()];
   const [first, ...rest] = ids;
   if (first === undefined) return [];
-  return [...choices(rest, count - 1).map((chosen) => chosen.add(first)), ...choices(rest, count)];
+  return [
+    ...subsetsOf(rest, count - 1).map((chosen) => chosen.add(first)),
+    ...subsetsOf(rest, count),
+  ];
 }
 
-function share(a: ReadonlySet<string>, b: ReadonlySet<string>): boolean {
+function overlap(a: ReadonlySet<string>, b: ReadonlySet<string>): boolean {
   return [...a].some((id) => b.has(id));
 }
 
@@ -63,7 +70,7 @@ describe('the groups of a node', () => {
     );
   });
 
-  test('need enough other replicas to overlap with those that took part before', () => {
+  test('need witnesses that overlap all recorders, and sources that overlap all write quorums', () => {
     fc.assert(
       fc.property(clusters, ({ members, replication }) => {
         const placement = createPlacement(members, replication);
@@ -76,26 +83,28 @@ describe('the groups of a node', () => {
 
 function checkQuorums(group: ReplicaGroup): void {
   const { others, zoneOthers } = group;
+  // The replicas are the others and the node itself. A quorum with the node has `majority - 1`
+  // others.
   const majority = ((others.length + 1) >> 1) + 1;
-  const recorders = choices(others, recordersNeeded(group));
+  const recorders = subsetsOf(others, recordersNeeded(group));
   // At least one of the others that are asked has recorded the old incarnation.
   if (recordersNeeded(group) > 0) {
-    for (const witnesses of choices(others, witnessesNeeded(group))) {
-      expect(recorders.every((recorded) => share(recorded, witnesses))).toBe(true);
+    for (const witnesses of subsetsOf(others, witnessesNeeded(group))) {
+      expect(recorders.every((recorded) => overlap(recorded, witnesses))).toBe(true);
     }
   }
   // If the node was part of a quorum for a write, at least one source has that write. This also
   // holds for quorums of a zone.
   const zoneMajority = ((zoneOthers.length + 1) >> 1) + 1;
   for (let count = 0; count <= others.length; count++) {
-    for (const sources of choices(others, count)) {
+    for (const sources of subsetsOf(others, count)) {
       if (!canRebuildFrom(group, sources)) continue;
       expect(
-        choices(others, majority - 1).every((rest) => rest.size === 0 || share(rest, sources)),
+        subsetsOf(others, majority - 1).every((rest) => rest.size === 0 || overlap(rest, sources)),
       ).toBe(true);
       expect(
-        choices(zoneOthers, zoneMajority - 1).every(
-          (rest) => rest.size === 0 || share(rest, sources),
+        subsetsOf(zoneOthers, zoneMajority - 1).every(
+          (rest) => rest.size === 0 || overlap(rest, sources),
         ),
       ).toBe(true);
     }

@@ -3,7 +3,8 @@ import { describe, expect, test } from 'vitest';
 import { formatRequestId, parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { versions } from './arbitraries.js';
 
-const text = '01a204b392e8-0000-0424f10091728777@';
+/** An id is a version, `@`, and the percent-encoded key. This is an id without its key. */
+const ID_PREFIX = '01a204b392e8-0000-0424f10091728777@';
 
 describe('the id of a request', () => {
   test('is parsed as it was formatted, whatever the key, and is one word to a shell', () => {
@@ -18,14 +19,14 @@ describe('the id of a request', () => {
   });
 
   test('shows the readable characters of the key', () => {
-    const { version } = parseRequestId(`${text}x`) ?? {};
+    const { version } = parseRequestId(`${ID_PREFIX}x`) ?? {};
     if (version === undefined) throw new Error('not read');
     expect(formatRequestId({ key: Buffer.from('user/4 2é'), version })).toBe(
-      `${text}user/4%202%C3%A9`,
+      `${ID_PREFIX}user/4%202%C3%A9`,
     );
   });
 
-  test.each(['', 'x', text, `${text}a b`, `${text}%2`, `0${text}k`, 'k@k'])(
+  test.each(['', 'x', ID_PREFIX, `${ID_PREFIX}a b`, `${ID_PREFIX}%2`, `0${ID_PREFIX}k`, 'k@k'])(
     'is not parsed from %j',
     (other) => {
       expect(parseRequestId(other)).toBeUndefined();

@@ -31,14 +31,22 @@ import { answeredIn } from './answered-in.js';
 // the prepare found, and checks the result and the proposed record. Times are in milliseconds from
 // now, which is the start of a ballot lease. A clock may be 500 ms ahead, and a version beyond that
 // comes from a faulty clock.
+//
+// A result is `applied`, `added` (to a counter), `lost` (the condition failed, or a newer write
+// shadows this one), or `never` (an outcome query arrived first and ruled the request out). A
+// request is *listed* if the key's deduplication table has it, and *forgotten* if the table may
+// have evicted it. A record's `changed` is the version that users see, if that is not the record's
+// own.
 const NOW_MS = 10_000 * LEASE_MS;
 const KEY = Buffer.from('k');
 const { applied, added, lost, never } = RESULT_CODES;
 
+/** A version. The last two arguments are the halves of its writer id. */
 function at(ms: number, writerLo = 1, writerHi = 0): Version {
   return { wallMs: NOW_MS + ms, logical: 0, writerHi, writerLo };
 }
 
+/** The id of the request under test. Its client is writer 9, and the coordinator is writer 7. */
 const ID = at(-10, 9);
 const BALLOT = at(0, 7);
 const next = { value: Buffer.from('new') };
@@ -175,9 +183,10 @@ describe('a write', () => {
   });
 });
 
-describe('a write below a floor that is ahead', () => {
+describe('a write below a floor that a faulty clock has put in the future', () => {
   const floor = at(5_000);
   const later = [{ id: at(-5), result: applied, version: at(-4) }];
+  /** The oldest id that may be retried even by a clock that is 1,000 ms ahead of this one. */
   const oldestMs = 1_000 - MAX_RETRY_AGE_MS;
 
   test.each<
@@ -223,7 +232,8 @@ describe('a write below a floor that is ahead', () => {
 describe('a plain write in a round', () => {
   const PLAIN: LinearChange = { kind: 'plain', next };
   const ahead = at(501);
-  const forgetting = (listed: Version[]) => {
+  /** A record from a faulty clock, whose table lists these requests and has forgotten `ID`. */
+  const withFloorAboveId = (listed: Version[]) => {
     const answered = listed.map((id) => ({ id, result: applied, version: id }));
     return plain(ahead, { dedupTable: encodeDedupTable(at(-5), answered) });
   };
@@ -267,15 +277,15 @@ describe('a plain write in a round', () => {
     ],
     [
       'loses to a change from a faulty clock if a later request is listed',
-      { record: forgetting([at(-2)]), code: lost, version: ahead, value: 'old' },
+      { record: withFloorAboveId([at(-2)]), code: lost, version: ahead, value: 'old' },
     ],
   ])('%s', (_, { record, code, version, value }) => {
     expect(decided(PLAIN, record)).toMatchObject({ code, version, value });
   });
 
   test('whose id is forgotten loses if it is fresh and the key has a record, and is otherwise refused', () => {
-    expect(decided(PLAIN, forgetting([]), { isFresh: true })).toMatchObject({ code: lost });
-    expect(decided(PLAIN, forgetting([]))).toEqual({ kind: 'forgotten', floor: at(-5) });
+    expect(decided(PLAIN, withFloorAboveId([]), { isFresh: true })).toMatchObject({ code: lost });
+    expect(decided(PLAIN, withFloorAboveId([]))).toEqual({ kind: 'forgotten', floor: at(-5) });
     const horizon = ID;
     expect(decided(PLAIN, undefined, {}, { horizon })).toEqual({ kind: 'forgotten', floor: ID });
   });
@@ -285,6 +295,7 @@ test.each([
   [
     'an addition reports it as applied',
     {
+      // The version of an addition holds the sum in place of its writer id. The query removes it.
       record: listing(ID, added, withSum(at(-5), 3)),
       code: applied,
       version: at(-5, 0),
@@ -311,6 +322,7 @@ test.each([
 ])(
   'an outcome query for %s, and the request stays listed',
   (_, { record, code, version, results }) => {
+    // `results` has the results of all requests that the table lists afterwards.
     const listed = results.map((result) => ({ result }));
     expect(decided({ kind: 'outcome' }, record)).toMatchObject({ code, version, listed });
   },
@@ -414,6 +426,7 @@ describe('a ballot lease', () => {
     expect(decided(change, record, {}, prepared)).toMatchObject({ leased });
   });
 
+  /** Writer 7 holds the lease, which lasts from time 0 until just before `LEASE_MS`. */
   const held = proposal(at(2, 7), { leased: true });
 
   test.each([
@@ -439,7 +452,7 @@ describe('a ballot lease', () => {
     expect(leaseRefuses(record, proposal(ballot))).toBe(isRefused);
   });
 
-  test('also refuses plain writes of its own writer', () => {
+  test('also refuses plain writes of its own writer, and covers all ballots of its last millisecond', () => {
     expect(leaseRefuses(held, plain(at(3, 7)))).toBe(true);
     const last = { ...at(LEASE_MS - 1, 0xffff_ffff, 0xffff_ffff), logical: 0xffff };
     expect(encodeLastLeasedBallot(held)).toEqual(encodeVersion(last));
@@ -466,6 +479,7 @@ test.each([
 test.each([[[1, 0]], [[3, 0]], [[4]], [[4, ...encodeVersion(ID)]]])(
   'the bytes %j do not decode as the condition of a compare-and-set',
   (bytes) => {
+    // The first byte is the kind. These have an unknown kind, or the wrong length for theirs.
     expect(decodeExpectation(Uint8Array.from(bytes))).toBeUndefined();
   },
 );

@@ -1,3 +1,6 @@
+// A cover has one *part* for each node that it reads from. `assigned[partition]` lists the parts
+// that serve a partition. The first returns full records, and the others only headers.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { hasPartition } from '../../../src/core/cluster/partition-set.js';
@@ -46,9 +49,13 @@ function coverOf(setting: Setting): {
     list.filter((member) => !setting.down.includes(member)),
   );
   const needed = preference.map(() => setting.needed);
+  // The order in which ties between members are broken.
   const rank = members.map((_, member) => member);
   const self = setting.down.includes(setting.self) ? -1 : setting.self;
-  return { cover: coverPartitions(reachable, needed, rank, self, false), reachable };
+  return {
+    cover: coverPartitions(reachable, needed, rank, self, /* keyGroups */ false),
+    reachable,
+  };
 }
 
 test('a cover reads each partition from exactly as many of its replicas as the level needs', () => {
@@ -64,7 +71,7 @@ test('a cover reads each partition from exactly as many of its replicas as the l
         const holders = partIndexes.filter((partIndex) =>
           hasPartition((cover.parts[partIndex] as CoverPart).partitions, partition),
         );
-        const providers = partIndexes.filter((partIndex) =>
+        const fullRecordParts = partIndexes.filter((partIndex) =>
           hasPartition((cover.parts[partIndex] as CoverPart).fullRecordPartitions, partition),
         );
         const assigned = cover.assigned[partition] as readonly number[];
@@ -73,8 +80,8 @@ test('a cover reads each partition from exactly as many of its replicas as the l
           assigned.length === holders.length &&
           holders.every((partIndex) => assigned.includes(partIndex)) &&
           holders.every((partIndex) => list.includes(cover.parts[partIndex]?.member ?? -1)) &&
-          providers.length === 1 &&
-          providers[0] === assigned[0];
+          fullRecordParts.length === 1 &&
+          fullRecordParts[0] === assigned[0];
         return isRight ? [] : [partition];
       });
       expect(wrong).toEqual([]);
@@ -92,6 +99,7 @@ function findSmallestCoverSize(
   nodes: number,
 ): number {
   let best = Infinity;
+  // Each bit of `chosen` stands for a node, and `countSlots` counts the bits.
   for (let chosen = 0; chosen < 2 ** nodes; chosen++) {
     const size = countSlots(chosen);
     const covers = reachable.every(
@@ -138,7 +146,13 @@ test('a cover is mirrored if all nodes answer for the same partitions and the co
 test('a node that holds nothing is not asked, even if it is the coordinator', () => {
   const reachable = Array.from({ length: PARTITIONS }, () => [1, 2]);
   const needed = reachable.map(() => 1);
-  const cover = coverPartitions(reachable, needed, [0, 1, 2], 0, false);
+  const cover = coverPartitions(
+    reachable,
+    needed,
+    /* rank */ [0, 1, 2],
+    /* self */ 0,
+    /* keyGroups */ false,
+  );
   if (cover.kind === 'uncovered') throw new Error('uncovered');
   expect(cover.parts.map(({ member }) => member)).toEqual([1]);
 });

@@ -1,3 +1,7 @@
+// In a scan, the other replicas may send one digest instead of their page. If all digests match the
+// coordinator's own page, it can skip `mergePages`. A page's `scannedTo` is its last scanned key,
+// or undefined at the end of the range, and `checked` says that its checksums were verified.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
@@ -66,10 +70,17 @@ test('digests match a page exactly when merging all the pages would give that sa
           entries: [],
           digest: computePageDigest(entries),
         }));
+        // Every page serves every partition.
         const assigned = Array.from({ length: PARTITIONS }, () =>
           [0, 1, 2].slice(0, 1 + others.length),
         );
-        const merged = mergePages([page, ...extendedHeaders], assigned, false, wholeRecords, false);
+        const merged = mergePages(
+          [page, ...extendedHeaders],
+          assigned,
+          /* reverse */ false,
+          wholeRecords,
+          /* keyGroups */ false,
+        );
         const isAgreed =
           merged.keys.every(({ agreed }) => agreed) &&
           pages.every(({ scannedTo }) => scannedTo === page.scannedTo) &&

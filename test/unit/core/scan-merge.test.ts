@@ -1,3 +1,7 @@
+// `mergePages` combines the pages that several nodes return for a scan. The first node that serves
+// a partition sends whole records if `wholeRecords` is set, and the others send headers. A page's
+// `scannedTo` is its last scanned key, and `checked` says that its checksums need no further check.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -12,6 +16,7 @@ allowSlowTests();
 
 const KEYS = Array.from({ length: 12 }, (_, i) => Buffer.from(`key-${String(i).padStart(2, '0')}`));
 
+/** Version 3 is a tombstone, so that the merge sees both kinds of record. */
 function recordOf(key: Uint8Array, version: number): Uint8Array {
   return encodeRecord(key, {
     version: { ...ZERO_VERSION, wallMs: version },
@@ -62,7 +67,7 @@ function pageOf(
   const entries: { key: Uint8Array; record: Uint8Array }[] = [];
   const corrupt: Uint8Array[] = [];
   for (const key of seen) {
-    const answering = assigned[partitionOf(hashKey(key, false))] ?? [];
+    const answering = assigned[partitionOf(hashKey(key, /* keyGroups */ false))] ?? [];
     const version = node.held[KEYS.indexOf(key)] as number;
     if (!answering.includes(nodeIndex) || version === 0) continue;
     const record = recordOf(key, version);
@@ -85,13 +90,13 @@ test('a merge agrees with a simple reference, key by key, as far as all nodes ha
       const pages = nodes.map((node, nodeIndex) =>
         pageOf(node, nodeIndex, assigned, reverse, wholeRecords),
       );
-      const merged = mergePages(pages, assigned, reverse, wholeRecords, false);
+      const merged = mergePages(pages, assigned, reverse, wholeRecords, /* keyGroups */ false);
 
       const keys = reverse ? KEYS.toReversed() : KEYS;
       const least = Math.min(...nodes.map(({ scannedKeys }) => scannedKeys));
       expect(merged.scannedTo).toEqual(least < keys.length ? keys[least - 1] : undefined);
       const expected = keys.slice(0, least).flatMap((key) => {
-        const answering = assigned[partitionOf(hashKey(key, false))] as number[];
+        const answering = assigned[partitionOf(hashKey(key, /* keyGroups */ false))] as number[];
         const versions = answering.map(
           (nodeIndex) => nodes[nodeIndex]?.held[KEYS.indexOf(key)] as number,
         );
@@ -120,6 +125,7 @@ test('a merge agrees with a simple reference, key by key, as far as all nodes ha
       expect(actual).toEqual(expected);
       for (const { key, newest, isFullRecord } of merged.keys) {
         if (isFullRecord && newest !== undefined) {
+          // `compareKeys` compares all bytes, so this shows that the value is there too.
           expect([1, 2, 3, 4].some((v) => compareKeys(recordOf(key, v), newest) === 0)).toBe(true);
         }
       }
@@ -132,13 +138,13 @@ test('a whole record whose checksum fails counts as a key that the node cannot r
   const key = KEYS[0] as Uint8Array;
   const damaged = Uint8Array.from(recordOf(key, 2));
   damaged[damaged.length - 1] = 0;
-  const assigned = assignedOf(1, 1);
+  const assigned = assignedOf(/* nodes */ 1, /* copies */ 1);
   const { keys } = mergePages(
     [{ entries: [{ key, record: damaged }], corrupt: [], checked: false }],
     assigned,
-    false,
-    true,
-    false,
+    /* reverse */ false,
+    /* hasFullRecords */ true,
+    /* keyGroups */ false,
   );
   expect(keys).toMatchObject([{ newest: undefined, agreed: false, corrupt: true }]);
 });
@@ -148,6 +154,12 @@ test('entries of partitions that a node was not asked for are ignored', () => {
   const assigned = Array.from({ length: PARTITIONS }, () => [0]);
   const stray = { entries: [{ key, record: recordOf(key, 4) }], corrupt: [key], checked: true };
   const nothing = { entries: [], corrupt: [], checked: true };
-  const { keys } = mergePages([nothing, stray], assigned, false, true, false);
+  const { keys } = mergePages(
+    [nothing, stray],
+    assigned,
+    /* reverse */ false,
+    /* hasFullRecords */ true,
+    /* keyGroups */ false,
+  );
   expect(keys).toEqual([]);
 });

@@ -1,3 +1,6 @@
+// A scan token holds the key at which a scan continues. It is valid only in its *scope*: the same
+// cluster, range and direction. An empty `lt` means that the range has no upper bound.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { decodeScanToken, encodeScanToken } from '../../../src/core/scans/scan-token.js';
@@ -38,15 +41,21 @@ test('a token is refused by every other scope', () => {
 
 test('a token that was changed, shortened or invented is refused', () => {
   fc.assert(
-    fc.property(scopes, keys, fc.nat(), fc.integer({ min: 1, max: 255 }), (scope, key, at, by) => {
-      const token = encodeScanToken(scope, key);
-      const changed = Uint8Array.from(token);
-      const place = at % token.length;
-      changed[place] = (changed[place] as number) ^ by;
-      expect(decodeScanToken(scope, changed)).toBeUndefined();
-      expect(decodeScanToken(scope, token.subarray(0, at % token.length))).toBeUndefined();
-      expect(decodeScanToken(scope, key)).toBeUndefined();
-    }),
+    fc.property(
+      scopes,
+      keys,
+      fc.nat(),
+      fc.integer({ min: 1, max: 255 }),
+      (scope, key, at, flippedBits) => {
+        const token = encodeScanToken(scope, key);
+        const changed = Uint8Array.from(token);
+        const place = at % token.length;
+        changed[place] = (changed[place] as number) ^ flippedBits;
+        expect(decodeScanToken(scope, changed)).toBeUndefined();
+        expect(decodeScanToken(scope, token.subarray(0, at % token.length))).toBeUndefined();
+        expect(decodeScanToken(scope, key)).toBeUndefined();
+      },
+    ),
     { seed: 14 },
   );
 });

@@ -1,3 +1,5 @@
+// A set of slots is a number with one bit for each slot.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
@@ -23,7 +25,7 @@ test('a set of slots contains the slots that were added, and counts them', () =>
   );
 });
 
-test('the first slots can be selected, up to the maximum', () => {
+test('firstSlots(n) has n slots and lacks slot n, for every n up to the maximum', () => {
   for (let count = 0; count <= MAX_SLOTS; count++) {
     expect(countSlots(firstSlots(count))).toBe(count);
     expect(hasSlot(firstSlots(count), count)).toBe(false);

@@ -1,5 +1,11 @@
 // Single steps of the tallies that count responses for reads, writes and Paxos phases. Replicas are
 // named by their slots, 0 to 2, and a value such as 0b010 is a set of slots.
+//
+// A read ends with `respond`, `missed` (too few replicas), or `differ` (the replicas disagree, and
+// the read may not repair them). `expected` is the set of slots with a call in flight that is not
+// overdue. The last argument of `onFound` and `onAbsent` is the replica's horizon. The highest
+// horizon rules out records at or below it from replicas with a lower one. `discard` reports that a
+// replica has lost data.
 
 import { describe, expect, test } from 'vitest';
 import { AcceptTally, PrepareTally } from '../../../src/core/paxos/round-tally.js';
@@ -38,7 +44,10 @@ function reportRecord(
   tally.onFound(slot, headerOf(record), record, horizon);
 }
 
-/** Returns the tally's next steps until it has to wait or ends, such as `repair 1, wait`. */
+/**
+ * Returns the tally's next steps until it has to wait or ends, such as `repair 1, wait`.
+ * `record 1` and `header 1` ask slot 1 for that part.
+ */
 function steps(tally: ReadTally): string {
   const step = tally.next();
   if (step.kind === 'ask') return `${step.part} ${step.slot}, ${steps(tally)}`;
@@ -74,12 +83,12 @@ describe('a read of three replicas that needs two', () => {
       { record: NEW, horizon: at(4), best: at(5) },
     ],
     [
-      'keeps it if the same record comes without one',
+      'keeps the horizon if the same record comes without one',
       { record: NEW, horizon: undefined, best: at(5) },
     ],
     ['ignores the horizon of an older record', { record: OLD, horizon: at(6), best: at(5) }],
     [
-      'drops it for a newer record without one',
+      'drops the horizon for a newer record without one',
       { record: recordAt(30), horizon: undefined, best: NO_HORIZON },
     ],
   ])('that has a record under a horizon %s', (_, { record, horizon, best }) => {
@@ -225,7 +234,7 @@ describe('a write', () => {
       { event: 'recordRefused', outcome: 'none' },
     ],
   ] as const)('%s', (_, { event, outcome }) => {
-    const tally = new WriteTally(1, 0b11);
+    const tally = new WriteTally(/* needed */ 1, /* counted slots */ 0b11);
     tally.recordSent(1);
     tally[event](1);
     tally.discard(1);
@@ -233,7 +242,7 @@ describe('a write', () => {
   });
 
   test('keeps the answers of the replicas that have not lost data', () => {
-    const tally = new WriteTally(1, 0b11);
+    const tally = new WriteTally(/* needed */ 1, /* counted slots */ 0b11);
     for (const slot of [0, 1]) tally.recordStored(slot);
     tally.discard(1);
     expect(tally.responseCount).toBe(1);
@@ -271,8 +280,10 @@ describe('a prepare', () => {
     ],
   ])('finds %s', (_, { records, horizons, record, horizon }) => {
     const tally = startPrepare();
+    // The promise of slot 2 must not count, because that replica then fails.
     tally.recordPromise(2, recordAt(99), at(98));
     tally.recordFailed(2);
+    // A horizon of 0 stands for none.
     for (const [slot, ms] of horizons.entries()) {
       expect(tally.verdict).toBe('pending');
       tally.recordPromise(slot, records[slot], ms === 0 ? undefined : at(ms));
@@ -281,7 +292,7 @@ describe('a prepare', () => {
   });
 
   test('fails like an accept if a majority is preempted, and both report the highest ballot', () => {
-    const accept = new AcceptTally(2, 0b111);
+    const accept = new AcceptTally(/* needed */ 2, 0b111);
     for (const slot of [0, 1, 2]) accept.recordSent(slot);
     for (const tally of [startPrepare(), accept]) {
       const verdicts = [7, 9, 8].map((ms, slot) => {

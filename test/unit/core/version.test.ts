@@ -30,6 +30,7 @@ describe('versions', () => {
     fc.assert(
       fc.property(versions, (version) => {
         const text = formatVersion(version);
+        // 16 bytes in hexadecimal, and two hyphens.
         expect(text).toHaveLength(34);
         expect(parseVersion(text)).toEqual(version);
         expect(parseVersion(`${text}0`)).toBeUndefined();

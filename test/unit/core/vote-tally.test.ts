@@ -1,3 +1,10 @@
+// A replica has `voted` for a stage, has `refused` it, or has `withdrawn` its vote. Its answer is
+// `unknown` if the call failed, and a replica that is `unasked` counts as refusing.
+//
+// The verdict `unanimous` commits the transaction, and `majority` lets a Paxos round commit it.
+// `refused` means that no majority can vote. `undecided` means that unknown or withdrawn votes may
+// still form a majority.
+
 import { expect, test } from 'vitest';
 import { firstSlots } from '../../../src/core/quorums/slots.js';
 import { VoteTally } from '../../../src/core/transactions/stages/vote-tally.js';
@@ -39,6 +46,7 @@ test.each([
 });
 
 test('a round can decide once a majority has voted or refused', () => {
+  // A replica that has withdrawn its vote still counts as having voted.
   const answers = ['withdrawn refused pending', 'voted unknown pending', 'voted unasked pending'];
   expect(answers.map((each) => tallyOf(each).canDecide)).toEqual([true, false, false]);
 });

@@ -1,3 +1,7 @@
+// A model of the Paxos by which members agree on the cluster identity, even if they lose their
+// disks. A round without an `identity` is in its prepare phase, and one with an identity in its
+// accept phase. Members and rounds are array indexes, which steps give modulo the length.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
@@ -46,7 +50,7 @@ type Step = readonly [
   round: number,
 ];
 
-function learn(known: number[], told: readonly number[]): void {
+function mergeIncarnations(known: number[], told: readonly number[]): void {
   told.forEach((incarnation, i) => {
     known[i] = Math.max(known[i] ?? 0, incarnation);
   });
@@ -59,17 +63,18 @@ function learn(known: number[], told: readonly number[]): void {
 function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
   const decided = new Set<string>();
   const rounds: Round[] = [];
-  const nobody = (): number[] => Array.from({ length: members }, () => 0);
+  const noIncarnations = (): number[] => Array.from({ length: members }, () => 0);
   const voters = Array.from({ length: members }, (): Voter => ({
     votes: NO_VOTES,
     incarnation: 0,
     isReady: true,
-    known: nobody(),
+    known: noIncarnations(),
   }));
   for (const [what, at, which] of steps) {
     const voter = voters[at % members] as Voter;
     const round = rounds[which % Math.max(rounds.length, 1)];
     if (what === 'propose') {
+      // The round's number is the nonce that makes its ballot unique.
       const ballot = ballotAbove(
         voter.votes.promised,
         Buffer.from([0, 0, 0, 0, 0, 0, 0, rounds.length]),
@@ -78,7 +83,7 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
         ballot,
         answers: new Map(),
         counted: new Map(),
-        known: nobody(),
+        known: noIncarnations(),
         identity: '',
       });
     } else if (what === 'forget') {
@@ -86,16 +91,17 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
         votes: NO_VOTES,
         incarnation: voter.incarnation + 1,
         isReady: false,
-        known: nobody(),
+        known: noIncarnations(),
       });
     } else if (what === 'take over') {
       const others = voters.filter((other) => other !== voter && other.isReady);
       const needed = witnessesNeeded({ others: voters.slice(1).map((_, i) => String(i)) });
       if (voter.isReady || others.length < needed) continue;
+      // In this step, `which` selects the members whose votes are copied.
       const asked = others.slice(which % (others.length - needed + 1)).slice(0, needed);
       for (const other of asked) {
         other.known[at % members] = voter.incarnation;
-        learn(voter.known, other.known);
+        mergeIncarnations(voter.known, other.known);
         voter.known[voters.indexOf(other)] = other.incarnation;
       }
       voter.votes = mergeVotes(
@@ -106,8 +112,8 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
     } else if (round !== undefined && voter.isReady) {
       const { ballot, identity, answers, counted, known } = round;
       voter.votes = voteOn(voter.votes, ballot, identity ? { identity } : undefined);
-      learn(known, voter.known);
-      learn(
+      mergeIncarnations(known, voter.known);
+      mergeIncarnations(
         known,
         voters.map((one) => (one === voter ? one.incarnation : 0)),
       );
@@ -126,6 +132,7 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
   return decided;
 }
 
+/** Repeated entries make an event more likely. */
 const steps = fc.array(
   fc.tuple(
     fc.constantFrom(
@@ -160,6 +167,7 @@ test('a cluster never decides on two identities, whichever members propose, forg
 });
 
 test('a new ballot is above the promised one', () => {
+  // A ballot is a 4-byte counter and an 8-byte nonce, in hexadecimal. '' means no promise.
   const nonce = Buffer.alloc(8, 1);
   expect(ballotAbove('', nonce)).toBe('000000010101010101010101');
   expect(ballotAbove('000000ffffffffffffffffff', nonce)).toBe('000001000101010101010101');

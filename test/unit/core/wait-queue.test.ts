@@ -1,3 +1,6 @@
+// A queue is overloaded once it has grown for several intervals. It then sheds the calls that have
+// waited too long, and `rejects` new calls that would make it grow.
+
 import { expect, test } from 'vitest';
 import { QUEUE_INTERVAL_MS } from '../../../src/core/load/tuning.js';
 import { WaitQueue, type Waiter } from '../../../src/core/load/wait-queue.js';
@@ -6,7 +9,7 @@ const TIMEOUT_MS = 5_000;
 
 /** A queue that starts with a backlog of 100 calls, and serves one call in each millisecond. */
 class ServedQueue {
-  readonly #queue = new WaitQueue<Waiter>(0);
+  readonly #queue = new WaitQueue<Waiter>(/* nowMs */ 0);
   #nowMs = 0;
 
   constructor() {
@@ -24,7 +27,7 @@ class ServedQueue {
       }
       queue.shedOldCalls(this.#nowMs);
       queue.delete(queue.first as Waiter);
-      queue.countEnd(true, this.#nowMs);
+      queue.countEnd(/* wasServed */ true, this.#nowMs);
     }
     return rejected;
   }
@@ -43,7 +46,7 @@ test.each([0, 200_000])(
     expect(queue.offer(1, healthyMs)).toBe(0);
     queue.offer(5, 2_000);
     // Of five calls per millisecond, the queue can serve one. It must reject nearly all of the
-    // other four.
+    // other four: 3.9, because it tolerates arrivals of 1.1 times what it serves.
     expect(queue.offer(5, 4 * QUEUE_INTERVAL_MS) / (4 * QUEUE_INTERVAL_MS)).toBeCloseTo(3.9, 1);
   },
 );

@@ -1,3 +1,7 @@
+// A write needs `needed` acknowledgments from the slots in the bit set `counted`. Its verdict is
+// `met`, `missed`, or still `pending`. A replica that `refused` has not stored the write, but one
+// whose call `failed` may have. If the write fails, its outcome is `none` (no effect) or `unknown`.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { countSlots, firstSlots, hasSlot } from '../../../src/core/quorums/slots.js';
@@ -10,9 +14,9 @@ type State = 'unsent' | 'pending' | 'stored' | 'refused' | 'failed';
  * level.
  */
 function simpleVerdict(needed: number, counted: number, states: readonly State[]): Verdict {
-  const inZone = states.filter((_, slot) => hasSlot(counted, slot));
-  const has = inZone.filter((one) => one === 'stored').length;
-  const may = inZone.filter((one) => one === 'pending').length;
+  const countedStates = states.filter((_, slot) => hasSlot(counted, slot));
+  const has = countedStates.filter((one) => one === 'stored').length;
+  const may = countedStates.filter((one) => one === 'pending').length;
   return has >= needed ? 'met' : has + may >= needed ? 'pending' : 'missed';
 }
 
@@ -20,28 +24,33 @@ const histories = fc.integer({ min: 1, max: 7 }).chain((replicas) =>
   fc.record({
     needed: fc.integer({ min: 1, max: replicas }),
     counted: fc.integer({ min: 1, max: firstSlots(replicas) }),
-    fates: fc.array(fc.constantFrom<State>('unsent', 'pending', 'stored', 'refused', 'failed'), {
-      minLength: replicas,
-      maxLength: replicas,
-    }),
+    finalStates: fc.array(
+      fc.constantFrom<State>('unsent', 'pending', 'stored', 'refused', 'failed'),
+      {
+        minLength: replicas,
+        maxLength: replicas,
+      },
+    ),
     order: fc.shuffledSubarray([...Array(replicas).keys()], { minLength: replicas }),
   }),
 );
 
 test('a tally agrees with a simple reference after every answer, in any order', () => {
   fc.assert(
-    fc.property(histories, ({ needed, counted, fates, order }) => {
+    fc.property(histories, ({ needed, counted, finalStates, order }) => {
       const tally = new WriteTally(needed, counted);
-      const states: State[] = fates.map((fate) => (fate === 'unsent' ? 'unsent' : 'pending'));
+      const states: State[] = finalStates.map((finalState) =>
+        finalState === 'unsent' ? 'unsent' : 'pending',
+      );
       for (const [slot, one] of states.entries()) if (one === 'pending') tally.recordSent(slot);
 
       for (const slot of order) {
         const before = tally.verdict;
-        const fate = fates[slot] as State;
-        if (fate === 'stored') tally.recordStored(slot);
-        else if (fate === 'refused') tally.recordRefused(slot);
-        else if (fate === 'failed') tally.recordFailed(slot);
-        states[slot] = fate;
+        const finalState = finalStates[slot] as State;
+        if (finalState === 'stored') tally.recordStored(slot);
+        else if (finalState === 'refused') tally.recordRefused(slot);
+        else if (finalState === 'failed') tally.recordFailed(slot);
+        states[slot] = finalState;
 
         expect(tally.verdict).toBe(simpleVerdict(needed, counted, states));
         if (before !== 'pending') expect(tally.verdict).toBe(before);

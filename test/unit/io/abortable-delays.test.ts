@@ -1,3 +1,6 @@
+// `afterDelayOrAbort` calls its callback when the delay ends or any of its signals aborts, unless
+// the wait is canceled first. It ignores an undefined signal.
+
 import { getEventListeners } from 'node:events';
 import { expect, test, vi } from 'vitest';
 import { afterDelayOrAbort, sleep } from '../../../src/io/ports/timers.js';
@@ -13,18 +16,18 @@ test.each([
   'waits share one abort listener, and leave no listener or timer behind after their $end',
   async ({ end, calls }) => {
     const time = createVirtualTime(0);
-    const [lasting, other] = [new AbortController(), new AbortController()];
-    const settle = vi.fn<() => void>();
+    const [neverAborted, other] = [new AbortController(), new AbortController()];
+    const callback = vi.fn<() => void>();
     const cancels = Array.from({ length: WAITS }, () =>
-      afterDelayOrAbort(time.timers, 10, [lasting.signal, undefined, other.signal], settle),
+      afterDelayOrAbort(time.timers, 10, [neverAborted.signal, undefined, other.signal], callback),
     );
-    expect(getEventListeners(lasting.signal, 'abort')).toHaveLength(1);
+    expect(getEventListeners(neverAborted.signal, 'abort')).toHaveLength(1);
     if (end === 'delay') await time.advance(10);
     else if (end === 'abort') other.abort();
     else for (const cancel of cancels) cancel();
-    expect(getEventListeners(lasting.signal, 'abort')).toEqual([]);
+    expect(getEventListeners(neverAborted.signal, 'abort')).toEqual([]);
     await time.advance(10);
-    expect(settle).toHaveBeenCalledTimes(calls);
+    expect(callback).toHaveBeenCalledTimes(calls);
   },
 );
 

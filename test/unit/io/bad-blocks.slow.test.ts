@@ -1,5 +1,9 @@
 // Corrupts blocks in the LevelDB tables of real nodes, and checks what the nodes serve afterwards.
 // A key may be refused as damaged, but must never show an older value.
+//
+// `spoil(path, block, n)` damages n bytes of a block, by default one, which a node can correct.
+// `damageBlock(folder, key)` damages the block of a key beyond correction. `PATIENT` sets long
+// timeouts.
 
 import { cpSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -88,6 +92,7 @@ describe('a single node', () => {
 
   function restore(): void {
     rmSync(data, { recursive: true, force: true });
+    // The ballast is a large file that only reserves disk space.
     cpSync(intactFolder, data, { recursive: true, filter: (path) => !path.endsWith('ballast') });
   }
 
@@ -96,6 +101,7 @@ describe('a single node', () => {
     await withNode(intactFolder, (kv) => writeRound(kv, older, 0));
     for (const [key, value] of older) expected.set(key, value);
     await withNode(intactFolder, (kv) => writeRound(kv, expected, 1));
+    // Each start turns the previous log into a table, so one more start puts round 1 into a table.
     await withNode(intactFolder, async () => {});
   });
 
@@ -111,8 +117,9 @@ describe('a single node', () => {
     expect(tried.length).toBeGreaterThan(10);
     let falsePositives = 0;
     for (const [i, { name, block, keys }] of tried.entries()) {
-      // One wrong byte is corrected. Wider damage to a block with several key families would lose
-      // the whole store, so only the other blocks get it.
+      // One wrong byte is corrected. A stored key's first byte is its family, such as records or
+      // meta entries. Wider damage to a block with several families would lose the whole store, so
+      // only every second block with one family gets it.
       const isWide = i % 2 === 0 && keys[0]?.[0] === keys.at(-1)?.[0];
       restore();
       spoil(join(data, name), block, isWide ? 8 : 1);
@@ -130,13 +137,14 @@ describe('a single node', () => {
     await withNode(data, async (kv) => {
       for (const value of ['old', 'new']) await kv.put('twice', value);
     });
+    // Opening the store turns its log into a table.
     await (await openLevelStore(data)).close();
     const { path, block } = await newestBlockOf(data, recordKey(Buffer.from('twice')));
     spoil(path, block);
     expect(await withNode(data, (kv) => kv.get('twice'))).toBe('new');
   });
 
-  test('that has lost its own meta entries serves every key', async () => {
+  test('with one wrong byte in the blocks of its identity and incarnation serves every key', async () => {
     restore();
     await (await openLevelStore(data)).close();
     const blocks = await Promise.all(

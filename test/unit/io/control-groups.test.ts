@@ -1,3 +1,6 @@
+// The memory limits that Linux control groups (cgroups) set. Above `hardBytes` the process is
+// killed, and above `highBytes` it is throttled.
+
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { expect, test } from 'vitest';

@@ -1,3 +1,6 @@
+// A `FileHolder` keeps a store's tables and logs open, so that it, and not LevelDB, does the slow
+// work of freeing a deleted file. The argument of `update` is the process's limit on file handles.
+
 import { existsSync, readdirSync, readlinkSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { describe, expect, test } from 'vitest';
@@ -26,6 +29,7 @@ describe.runIf(process.platform === 'linux')('the file holder', () => {
     expect(listOpen()).toContain('000001.ldb (deleted)');
     await holder.update(1_000);
     expect(listOpen()).toEqual(DATA_FILES.slice(1));
+    // An update that is still running must not leave files open.
     void holder.update(1_000);
     await holder.close();
     expect(listOpen()).toEqual([]);
@@ -36,6 +40,7 @@ describe.runIf(process.platform === 'linux')('the file holder', () => {
     // A fifth is 6 handles. LevelDB may need 4 for the files, which leaves 2.
     await holder.update(30);
     expect(listOpen()).toEqual(DATA_FILES.slice(2));
+    // A fifth is 3 handles, which leaves none.
     await holder.update(15);
     expect(listOpen()).toEqual([]);
   });

@@ -18,21 +18,24 @@ import { tempFolder } from '../../support/temp-folder.js';
 
 const MB = 1024 * 1024;
 const KEYS = 1_000;
-/** The store has about 1 MB, so it counts as large with GROWN, and as small with SMALL. */
-const [GROWN, SMALL] = [{ writeBufferBytes: 64 * 1024 }, { writeBufferBytes: 16 * MB }];
-/** Keeps all writes of a test in the memtable. */
-const GROWN_WITH_LARGE_BUFFER = { ...SMALL, grownBytes: 0 };
+/** The store has about 1 MB, so it counts as large with AS_LARGE, and as small with AS_SMALL. */
+const [AS_LARGE, AS_SMALL] = [{ writeBufferBytes: 64 * 1024 }, { writeBufferBytes: 16 * MB }];
+/** Makes the store count as large, but keeps all writes of a test in the memtable. */
+const AS_LARGE_UNFLUSHED = { ...AS_SMALL, grownBytes: 0 };
+/** Compacting this empty range only flushes the memtable to a new table. */
 const AFTER_ALL_KEYS = Buffer.alloc(8, 0xff);
 
 /** Not UTF-8, so a detour through text would change it. */
 const keyOf = (i: number) => Buffer.of(1, 0xff, i >> 8, i & 0xff);
+/** The last ten were never written. */
 const ALL_KEYS = Array.from({ length: KEYS + 10 }, (_, i) => keyOf(i));
 
 let folder = '';
+/** The value that a read of each key must return. */
 let newest: (Buffer | undefined)[] = [];
 let upperTable = '';
 
-/** Stands for a key index that has all keys. */
+/** Stands for a key index that has all keys: it tells the first 8 bytes of each value. */
 const indexed: ExpectedPrefix = (key) => newest[Buffer.from(key).readUInt16BE(2)]?.subarray(0, 8);
 const unindexed: ExpectedPrefix = () => undefined;
 const INDEXES = [
@@ -77,7 +80,7 @@ afterEach(async () => {
 
 describe('a large store', () => {
   test('finds the newest value of each key, and none for absent and deleted ones', async () => {
-    const store = await openLevelStore(folder, GROWN);
+    const store = await openLevelStore(folder, AS_LARGE);
     expect(await store.getMany(ALL_KEYS, indexed)).toEqual(newest);
     await store.batch().put(keyOf(1), Buffer.of(7)).del(keyOf(2)).commit({ sync: false });
     expect(await store.getMany([keyOf(1), keyOf(2)], indexed)).toEqual([Buffer.of(7), undefined]);
@@ -85,7 +88,7 @@ describe('a large store', () => {
   });
 
   test('reads many indexed keys as they were at the call', async () => {
-    const store = await openLevelStore(folder, GROWN);
+    const store = await openLevelStore(folder, AS_LARGE);
     const reading = store.getMany(ALL_KEYS, indexed);
     await store
       .batch()
@@ -97,22 +100,22 @@ describe('a large store', () => {
   });
 
   test('is not compacted because of reads, unlike a small store', async () => {
-    const compactionsBy = async (options: typeof GROWN): Promise<number> => {
+    const compactionsBy = async (options: typeof AS_LARGE): Promise<number> => {
       const store = await openLevelStore(folder, options);
       for (let round = 0; round < 3; round++) await store.getMany(ALL_KEYS, indexed);
       // Closing the store cancels a compaction that has not started yet.
-      if (options === SMALL)
+      if (options === AS_SMALL)
         await eventually('it compacts', async () => (await countCompactions()) > 0);
       await store.close();
       return countCompactions();
     };
-    expect([await compactionsBy(GROWN), await compactionsBy(SMALL)]).toEqual([0, 1]);
+    expect([await compactionsBy(AS_LARGE), await compactionsBy(AS_SMALL)]).toEqual([0, 1]);
   });
 
   test.each(INDEXES)(
     'reads a hot key %s without stepping over its old versions',
     async (_, index) => {
-      const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
+      const store = await openLevelStore(folder, AS_LARGE_UNFLUSHED);
       const batch = store.batch();
       for (let i = 0; i < 8_000; i++) batch.put(keyOf(5), (newest[5] = randomBytes(1_000)));
       await batch.commit({ sync: false });
@@ -126,7 +129,7 @@ describe('a large store', () => {
   test.each(INDEXES)(
     'reads keys %s without stepping over the deleted ones behind them',
     async (_, index) => {
-      const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
+      const store = await openLevelStore(folder, AS_LARGE_UNFLUSHED);
       const batch = store
         .batch()
         .put(keyOf(5), (newest[5] = randomBytes(10)))
@@ -143,7 +146,7 @@ describe('a large store', () => {
 
   test('caches the block of a large neighboring value that an iterator has decompressed', async () => {
     const batch = vi.spyOn(Level.prototype, 'batch');
-    const store = await openLevelStore(folder, GROWN_WITH_LARGE_BUFFER);
+    const store = await openLevelStore(folder, AS_LARGE_UNFLUSHED);
     await store
       .batch()
       .put(Buffer.of(1), Buffer.of(7))
@@ -156,6 +159,8 @@ describe('a large store', () => {
     await store.getMany([keyOf(5)], unindexed);
     const afterGet = cachedMegabytes();
     await store.getMany([keyOf(5)], indexed);
+    // The first read used a plain get. Only the second used an iterator, which passed the large
+    // value.
     expect([afterGet, cachedMegabytes()]).toEqual([0, 1]);
     await store.close();
   });
@@ -163,8 +168,9 @@ describe('a large store', () => {
   test.each(INDEXES)(
     'fails the read of a key %s if a table cannot be opened, instead of returning an older value',
     async (_, index) => {
-      const store = await openLevelStore(folder, GROWN);
+      const store = await openLevelStore(folder, AS_LARGE);
       await rm(upperTable);
+      // The missing table has overwritten key 10, and deleted key 11.
       for (const i of [10, 11])
         await expect(store.getMany([keyOf(i)], index)).rejects.toThrow(StoreError);
       await store.close();
@@ -176,7 +182,7 @@ describe('a large store', () => {
     async (_, index) => {
       const reasons: string[] = [];
       const store = await openLevelStore(folder, {
-        ...GROWN,
+        ...AS_LARGE,
         onDamage: (why) => reasons.push(why),
       });
       await writeFile(upperTable, (await readFile(upperTable)).fill(0));
@@ -188,7 +194,10 @@ describe('a large store', () => {
 
   test('answers for a key next to a damaged table, and reports the damage', async () => {
     const reasons: string[] = [];
-    const store = await openLevelStore(folder, { ...GROWN, onDamage: (why) => reasons.push(why) });
+    const store = await openLevelStore(folder, {
+      ...AS_LARGE,
+      onDamage: (why) => reasons.push(why),
+    });
     await writeFile(upperTable, (await readFile(upperTable)).fill(0));
     // The upper table has only later keys.
     expect(await store.getMany([Buffer.of(1)], () => Buffer.of(7))).toEqual([undefined]);
@@ -197,13 +206,13 @@ describe('a large store', () => {
   });
 
   test('lets its reads end before it closes', async () => {
-    const store = await openLevelStore(folder, GROWN);
+    const store = await openLevelStore(folder, AS_LARGE);
     const [found] = await Promise.all([store.getMany(ALL_KEYS, indexed), store.close()]);
     expect(found).toEqual(newest);
   });
 
   test('frees the memory of the values that it has read', async () => {
-    const store = await openLevelStore(folder, GROWN);
+    const store = await openLevelStore(folder, AS_LARGE);
     await store
       .batch()
       .put(keyOf(0), (newest[0] = randomBytes(MB)))
@@ -215,6 +224,7 @@ describe('a large store', () => {
       peak = Math.max(peak, anonymousMemoryBytes());
     }
     await store.close();
+    // The reads have returned 300 MB in all.
     expect(peak - before).toBeLessThan(120 * MB);
   });
 });

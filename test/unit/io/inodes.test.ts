@@ -1,3 +1,5 @@
+// `lacksInodes` tells whether inodes, rather than space, are what a disk has run out of.
+
 import { expect, test } from 'vitest';
 import { lacksInodes } from '../../../src/io/level/inodes.js';
 

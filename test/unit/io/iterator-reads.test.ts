@@ -1,3 +1,5 @@
+// `readByIterators` looks up single keys by seeking, which lands on the next key if one is absent.
+
 import { expect, test } from 'vitest';
 import { LevelDB } from '../../../src/io/level/level-database.js';
 import { readByIterators } from '../../../src/io/level/reads/iterator-reads.js';
@@ -12,7 +14,7 @@ const VALUES = KEYS.map((key) => Buffer.from(key));
 async function openFilled() {
   const database = new LevelDB(tempFolder(), { keyEncoding: 'view', valueEncoding: 'view' });
   await database.batch(KEYS.map((key) => ({ type: 'put', key, value: key })));
-  const scheduler = new ReadScheduler(() => 1);
+  const scheduler = new ReadScheduler(/* maxReads */ () => 1);
   return { database, read: (keys: Uint8Array[]) => readByIterators(database, scheduler, keys) };
 }
 

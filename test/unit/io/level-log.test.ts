@@ -115,6 +115,7 @@ describe('a write-ahead log', () => {
   });
 
   test('is torn when the sectors of its last batch have reached the disk out of order', () => {
+    // Cut the log after batch 30, the one of several blocks, so that it is the last.
     const [from = 0, to = 0] = [...batchEnds].sort((a, b) => a - b).slice(30, 32);
     expect(to - from).toBeGreaterThan(80_000);
     const sectors = fc.integer({
@@ -134,6 +135,7 @@ describe('a write-ahead log', () => {
 
   test('is damaged when a piece in its middle is missing or was overwritten', () => {
     fc.assert(
+      // The piece ends at least a block before the end of the log, so intact records follow it.
       fc.property(fc.nat(log.length - 40_000), fc.integer({ min: 8, max: 5_000 }), (at, count) => {
         const zeroed = Buffer.from(log);
         zeroed.fill(0, at, at + count);

@@ -48,6 +48,7 @@ test('a write buffer is flushed at half of the budget that views have not pinned
   writeFileSync(flushing, '');
   buffers.pin();
   rmSync(flushing);
+  // (2,500 - 2 * 1,000) / 2.
   expect(fillNextBuffer()).toBe(250);
 });
 
@@ -72,6 +73,8 @@ test.each([0, 1])(
     const flush = vi.spyOn(LevelDB.prototype, 'compactRange');
     onTestFinished(() => flush.mockRestore());
     if (failures > 0) flush.mockRejectedValueOnce(new Error('too many open files'));
+    // The view has pinned the first buffer, so this one is flushed at three quarters. A failed
+    // flush is retried a few writes later.
     expect(await fillBuffer()).toBeLessThan(27 + 3 * failures);
     expect(flush).toHaveBeenCalledTimes(1 + failures);
     await view.close();
@@ -90,6 +93,7 @@ test('the memory of the tables is the size of their filters and uncompressed ind
   await batch.write();
   await database.compactRange(keyOf(0), keyOf(200));
   await database.close();
+  // A table that is still being written must count as nothing.
   writeFileSync(join(folder, '999999.ldb'), 'unfinished');
 
   const memory = new TableMemory(folder, new ReadScheduler(() => 1));
@@ -99,6 +103,7 @@ test('the memory of the tables is the size of their filters and uncompressed ind
   expect(memory.bytes / 200).toBeGreaterThan(1_030);
   expect(memory.bytes / 200).toBeLessThan(1_045);
 
+  // Delete the real tables, which leaves only the unfinished one.
   for (const { name } of filterTables(readdirSync(folder)))
     if (statSync(join(folder, name)).size > KIB) rmSync(join(folder, name));
   await memory.measure();

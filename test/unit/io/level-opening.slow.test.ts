@@ -1,5 +1,9 @@
 // Tests the checks and repairs that run when a LevelDB store is opened. Each test starts with a
 // copy of the same store, and damages its files as a crash or a bad disk would.
+//
+// LevelDB may skip a log that it cannot read, and then delete it. So before each opening,
+// `linkOrRestoreLogs` makes a backup link (`.kept`) to each log, and restores logs that were
+// skipped.
 
 import { once } from 'node:events';
 import {
@@ -37,6 +41,8 @@ const VALUES = KEYS.map((_, i) =>
   i < 300 ? Buffer.from(random.bytes(400)) : Buffer.alloc(400, i),
 );
 
+/** A bit in one of the first data blocks of the newer table. */
+const DATA_BIT = 80_000;
 let root = '';
 let folder = '';
 
@@ -220,6 +226,7 @@ describe('a manifest', () => {
   });
 });
 
+/** Saves the entries that `replace` returns for the lost keys, and then empties the bad blocks. */
 const repair = (replace: ReplaceLostEntries) =>
   createLevelStoreOpener(folder).repairBlocks?.(replace);
 
@@ -261,6 +268,7 @@ describe('a table', () => {
     const table = await findLastFile(/\.ldb$/);
     const whole = await readFile(table);
     const kinds = new Set<string>();
+    // Mostly the footer (the last 48 bytes), mostly the index before it, or anywhere.
     const fromEnd = fc.oneof(fc.nat(47), fc.nat(1_000), fc.nat(whole.length - 1));
     const isRestored = fc.asyncProperty(
       fromEnd,
@@ -284,7 +292,8 @@ describe('a table', () => {
 
   test('is not corrected if the entries of the block do not confirm it', async () => {
     const table = await findLastFile(/\.ldb$/);
-    await editFile(table, (bytes) => flipBit(bytes, 80_000));
+    await editFile(table, (bytes) => flipBit(bytes, DATA_BIT));
+    // The callback says whether the entries of the corrected block are valid.
     expect(await correctTable(table, () => false)).toBe(false);
     expect(await findBadBlocks(table)).toHaveLength(1);
   });
@@ -293,6 +302,7 @@ describe('a table', () => {
     const [older = '', newer = ''] = (await readdir(folder))
       .filter((name) => name.endsWith('.ldb'))
       .sort();
+    // The first block of the older table, and the filter of the newer one.
     await editFile(join(folder, older), (bytes) => flipBit(bytes, 800));
     await editFile(join(folder, newer), (bytes) => flipBit(bytes, 8 * (bytes.length - 1_400)));
     expect(await findBadBlocks(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
@@ -303,11 +313,11 @@ describe('a table', () => {
   test.each([
     ['before the replacements are saved', false],
     ['before the blocks are emptied', true],
-  ])('is repaired by the next start if the process ends %s', async (_, isPlanSaved) => {
+  ])('is repaired by the next start if the process ends %s', async (_, areReplacementsSaved) => {
     const table = await findLastFile(/\.ldb$/);
-    await editFile(table, (bytes) => flipBit(bytes, 80_000));
+    await editFile(table, (bytes) => flipBit(bytes, DATA_BIT));
     await expect(repair(() => Promise.reject(new Error('killed')))).rejects.toThrow('killed');
-    if (isPlanSaved) {
+    if (areReplacementsSaved) {
       const unreadable = await readFile(table);
       await repair(markLost);
       await writeFile(table, unreadable);
@@ -317,15 +327,16 @@ describe('a table', () => {
     // damage.
     const markOld: ReplaceLostEntries = async (damage) =>
       (await markLost(damage)).map(([key]) => [key, Buffer.from('old')]);
-    await repair(isPlanSaved ? markOld : markLost);
+    await repair(areReplacementsSaved ? markOld : markLost);
     expect(await countLostKeys()).toBeGreaterThan(0);
   });
 
   test('that has been repaired can be compacted, and its replacements are written only once', async () => {
-    await editFile(await findLastFile(/\.ldb$/), (bytes) => flipBit(bytes, 80_000));
+    await editFile(await findLastFile(/\.ldb$/), (bytes) => flipBit(bytes, DATA_BIT));
     await repair(markLost);
     const store = await openLevelStore(folder);
     const batch = store.batch();
+    // Rewrite the keys of the bad block. A second write of the replacements would undo that.
     for (let i = 0; i < 100; i++) batch.put(KEYS[i] as Buffer, VALUES[i] as Buffer);
     await batch.commit({ sync: true });
     for (let next = await store.compact(); next !== undefined;) next = await store.compact(next);
@@ -349,6 +360,8 @@ describe('a table', () => {
       await createLevelStoreOpener(folder).salvage();
       const kept = await countIntactKeys();
       expect(kept).toBeLessThan(600);
+      // A bad sector loses a few blocks. Without index or footer, only the log's 100 keys are
+      // certain.
       expect(kept).toBeGreaterThanOrEqual(what.includes('data') ? 570 : 100);
     },
   );
@@ -358,7 +371,7 @@ describe('a table', () => {
     const reported: string[] = [];
     const store = await openLevelStore(folder, { onDamage: (reason) => reported.push(reason) });
     await store.checkFiles?.();
-    await editFile(table, (bytes) => flipBit(bytes, 80_000));
+    await editFile(table, (bytes) => flipBit(bytes, DATA_BIT));
     await expect(store.checkFiles?.()).rejects.toMatchObject({ reason: 'corrupt' });
     await store.close();
     expect(reported).toEqual([expect.stringMatching(/^table \d+\.ldb: its block at byte \d+/)]);

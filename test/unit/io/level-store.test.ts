@@ -79,6 +79,7 @@ describe('a LevelDB store', () => {
       1, 0,
     ]);
     await store.close();
+    // The store is closed, so the cursor can no longer free its memory.
     await expect(cursor.close()).resolves.toBeUndefined();
   });
 
@@ -97,6 +98,7 @@ describe('a LevelDB store', () => {
     expect(await findNewestLog(folder)).toBe(first);
     await write20MB(2_048);
     expect(await findNewestLog(folder)).toBeGreaterThan(first);
+    // The last of the 20 batches has filled its values with 19.
     expect((await store.get(KEY))?.[0]).toBe(19);
     await store.close();
   });
@@ -119,6 +121,7 @@ describe('a LevelDB store', () => {
       steps += 1;
     } while (from !== undefined);
     expect(steps).toBeGreaterThan(1);
+    // Every eighth of the 80 values is left, which is 10 MB.
     expect(await store.sizeBytes()).toBeLessThan(20 * MB);
     expect(await store.get(keyOf(8))).toHaveLength(MB);
     expect(await store.get(keyOf(9))).toBeUndefined();
@@ -156,6 +159,7 @@ describe('a LevelDB store', () => {
   );
 
   test('reports no space to open if its folder cannot be written', async () => {
+    // The test makes the folder unwritable by removing it.
     const opener = createLevelStoreOpener(join(folder, 'removed'));
     const store = await opener.open();
     expect(await opener.hasSpaceToOpen()).toBe(true);

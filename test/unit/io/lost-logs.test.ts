@@ -1,5 +1,8 @@
 // LevelDB does not report a missing or shortened write-ahead log. These tests check that the store
 // notices lost writes, but accepts every state that a mere crash can leave.
+//
+// `linkOrRestoreLogs` runs before each open. It makes a backup link to each log, and *restores*
+// from those links the logs that LevelDB has skipped and deleted.
 
 import { cp, readdir, readFile, rm, stat, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -42,7 +45,10 @@ beforeAll(async () => {
   await level.close();
 });
 
-/** A crash during the flush of log 1, before the deletion of log 0 had reached the disk. */
+/**
+ * A crash during the flush of log 1, before the deletion of log 0 had reached the disk. So log 0 is
+ * *obsolete*, and the store needs log 1 (the *older*) and log 2 (the *newer*).
+ */
 beforeEach(async () => {
   folder = tempFolder();
   await cp(history, folder, { recursive: true });
@@ -98,6 +104,7 @@ describe('a store with several logs', () => {
   test('is rolled back if a power failure has undone the creation of the newest log', async () => {
     for (const index of [1, 2]) await rm(pathOf(index));
     expect(await opener().verify()).toBe('intact');
+    // Only the two writes of log 0 are left.
     expect(await countKeys()).toBe(2);
   });
 

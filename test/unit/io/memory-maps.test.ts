@@ -1,3 +1,7 @@
+// LevelDB maps a limited number of tables into memory, and reads further ones through file handles.
+// `useUpMemoryMaps` exhausts that limit with temporary files, in a scratch folder or the data
+// folder, so that no real table is mapped.
+
 import { execFileSync } from 'node:child_process';
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';

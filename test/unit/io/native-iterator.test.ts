@@ -41,6 +41,7 @@ async function readToEnd(iterator: NativeIterator): Promise<void> {
 test('an iterator tells when it has reached the end, and reads again after a seek', async () => {
   const { database, iterate } = await openFilled();
   const iterator = iterate();
+  // The iterator must not see this later write.
   await database.put(keyOf(3), keyOf(3));
   const read = async (count: number) => [(await iterator.nextv(count)).length, iterator.hasEnded];
   expect([await read(2), await read(2), await read(2)]).toEqual([
@@ -124,6 +125,7 @@ test('an iterator that has skipped a damaged block reports it at the end, or whe
   expect(finished.hasEnded).toBe(false);
 
   const aborted = iterate();
+  // Read past the damage, which is in the second quarter of the table, but not to the end.
   for (let seen = 0; seen < 500;) seen += (await aborted.nextv(10)).length;
   aborted.abort();
   await expect(aborted.nextv(1)).rejects.toThrow(/corruption/i);

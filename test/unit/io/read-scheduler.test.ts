@@ -1,3 +1,6 @@
+// A `ReadScheduler` limits how many disk reads run at once. `run` queues one read, and `runMany(n,
+// read)` is a call that queues n of them.
+
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { expect, test, vi } from 'vitest';
 import { ReadScheduler } from '../../../src/io/level/reads/read-scheduler.js';
@@ -25,6 +28,7 @@ test('reads use all of their threads and no more, and their results keep their o
   const [scheduler, disk] = [new ReadScheduler(() => READ_THREADS), createDisk()];
   const calls = [40, 0, 3].map((count) => scheduler.runMany(count, disk.read));
   expect(disk.running).toHaveLength(READ_THREADS);
+  // Let the first reads end in reverse order.
   disk.running.reverse();
   await disk.finish(43);
   expect(await Promise.all(calls)).toEqual([[...Array(40).keys()], [], [0, 1, 2]]);
@@ -45,6 +49,7 @@ test('a single read does not wait for a call with many', async () => {
   void scheduler.runMany(1_000, disk.read);
   const single = vi.fn(disk.read);
   void scheduler.run(single);
+  // The two calls take turns, so the single read gets one of the next two free threads.
   await disk.finish(2);
   expect(single).toHaveBeenCalledOnce();
 });
@@ -72,6 +77,7 @@ test('background work pauses for a slow read only as long as its own last step t
   const [pause, work] = [scheduler.createPause(time.clock, time.timers), vi.fn()];
   await time.advance(100);
   await pause();
+  // The work's last step, between two pauses, takes 10 ms. The read never ends.
   await time.advance(10);
   void scheduler.run(disk.read);
   void pause().then(work);

@@ -1,3 +1,6 @@
+// To *set aside* a damaged store is to move its files into a subfolder, so that a new store can be
+// created. To *salvage* it is to keep what can still be read.
+
 import { cp, readdir, readFile, rename, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
@@ -64,8 +67,8 @@ describe('a LevelDB store that a power failure has damaged', () => {
       await harm();
       const left = (await readdir(folder)).filter((name) => TABLE.test(name));
       await expect(opener().open()).rejects.toMatchObject({ reason: 'corrupt' });
-      const place = await opener().setAside('it is damaged');
-      expect(await readdir(place)).toEqual(expect.arrayContaining(left));
+      const setAsideFolder = await opener().setAside('it is damaged');
+      expect(await readdir(setAsideFolder)).toEqual(expect.arrayContaining(left));
       // Until the loss is accepted, the new store must not look like one that was always empty.
       expect(await opener().verify()).toBe('damaged');
       expect(await countKeys()).toBe(0);
@@ -95,15 +98,16 @@ describe('a LevelDB store that a power failure has damaged', () => {
 
   test('is still reported as damaged if a crash interrupts setting it aside, and the move is resumed', async () => {
     await truncate(await findFirstFile(CURRENT));
-    const place = await opener().setAside('it is damaged');
-    const moved = (await readdir(place)).filter((name) => name !== 'reason.txt').sort();
+    const setAsideFolder = await opener().setAside('it is damaged');
+    const moved = (await readdir(setAsideFolder)).filter((name) => name !== 'reason.txt').sort();
     // Simulate each point of interruption by moving more and more files back.
     for (let left = 1; left <= moved.length; left++) {
-      for (const name of moved.slice(0, left)) await rename(join(place, name), join(folder, name));
+      for (const name of moved.slice(0, left))
+        await rename(join(setAsideFolder, name), join(folder, name));
       expect(await opener().verify()).toBe('damaged');
       await expect(opener().open()).rejects.toMatchObject({ reason: 'corrupt' });
-      expect(await opener().setAside('it is damaged')).toBe(place);
-      expect((await readdir(place)).sort()).toEqual([...moved, 'reason.txt'].sort());
+      expect(await opener().setAside('it is damaged')).toBe(setAsideFolder);
+      expect((await readdir(setAsideFolder)).sort()).toEqual([...moved, 'reason.txt'].sort());
     }
   });
 

@@ -2,13 +2,15 @@
 // open. snapshot-gate.ts explains the bug and prevents it, and version-order.ts repairs stores that
 // were written without the gate. The first byte of each value here is its *round*: a higher round
 // is a later write.
+//
+// Compacting the range `~`, which has no keys, only flushes the memtable to a new table.
 
 import { randomBytes } from 'node:crypto';
 import { statSync } from 'node:fs';
 import { cp, readdir, readFile, rm } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
-import { setImmediate as turn } from 'node:timers/promises';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { LevelDB, type Database } from '../../../src/io/level/level-database.js';
 import { findNewestLog } from '../../../src/io/level/files/level-files.js';
@@ -103,10 +105,10 @@ describe('the snapshot gate', () => {
     const [first, early, late] = [createDeferred(), createDeferred(), createDeferred()];
     const second = vi.fn<() => Promise<void>>(async () => {});
     const written = [gate.write(() => first.promise), gate.write(second)];
-    await turn();
+    await nextTurn();
     void gate.read(early.promise);
     first.end();
-    await turn();
+    await nextTurn();
     void gate.read(late.promise);
     expect(second).not.toHaveBeenCalled();
     early.end();
@@ -143,6 +145,7 @@ describe('a store that was used without the gate', () => {
     await writeTable('y');
     await writeTable('y');
     const snapshot = database.snapshot();
+    // This value nearly fills a table, so a compaction ends the table between the versions of KEY.
     await database.put(key('b'), value(0, MB - 2_000));
     await database.put(key(KEY), value(1));
     await (second === undefined ? database.del(key(KEY)) : database.put(key(KEY), value(second)));
@@ -196,6 +199,7 @@ describe('a store that was used without the gate', () => {
   test('is repaired once, and again after another program has opened it', async () => {
     const info = vi.fn<() => void>();
     const opener = createLevelStoreOpener(folder, { log: { ...silentLog, info } });
+    // An opening logs one line if it repairs the store.
     const countLogLinesOfOpening = async () => {
       info.mockClear();
       await (await opener.open()).close();

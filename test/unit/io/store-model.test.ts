@@ -1,3 +1,6 @@
+// Runs random operations on a LevelDB store and on a map, and compares the results. The store reads
+// single keys either with LevelDB's `get`, or with iterators, as a large store does.
+
 import { test } from 'vitest';
 import { runAgainstModel } from './store-model.js';
 

@@ -1,5 +1,9 @@
 // A store is marked as *suspect* (the file `check-tables`) until all its tables have passed a
 // check, so that the next start checks them first.
+//
+// `deferStartupCheck` lets a node check its tables while it scans its keys at startup.
+// `checkNext(key)` checks the next table that the scan has reached, and returns false if there is
+// none. Without a key, it takes any table that is left. A table is *live* if LevelDB lists it.
 
 import { randomBytes } from 'node:crypto';
 import {
@@ -94,10 +98,12 @@ test('a clean check does not cancel the damage that another has found', async ()
   const { checker, tableOfC, isSuspect } = await createChecker();
   const intact = readFileSync(tableOfC);
   truncateSync(tableOfC, 100);
-  await expect(checker.checkSlice(0, 1)).rejects.toMatchObject({ reason: 'corrupt' });
+  await expect(checker.checkSlice(/* slice */ 0, /* sliceCount */ 1)).rejects.toMatchObject({
+    reason: 'corrupt',
+  });
   writeFileSync(tableOfC, intact);
   checker.investigate(new StoreError('corrupt', 'bad block'));
-  await checker.checkSlice(0, 1);
+  await checker.checkSlice(/* slice */ 0, /* sliceCount */ 1);
   await checker.stop();
   expect(isSuspect()).toBe(true);
 });

@@ -1,3 +1,6 @@
+// Node.js fires a timer at once, with a warning, if its delay exceeds 2 ** 31 - 1 ms. So
+// `systemTimers` splits a longer delay, and replaces an invalid one with 0.
+
 import nodeTimers from 'node:timers';
 import { afterEach, expect, test, vi } from 'vitest';
 import { sleep, systemTimers } from '../../../src/io/ports/timers.js';

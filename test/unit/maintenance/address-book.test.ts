@@ -1,5 +1,10 @@
 // Where n1 looks for the other members after it has moved, and whom it trusts. A node at a new
 // address may run on a copy of another cluster's data folder, and must not disturb that cluster.
+//
+// `whyDistrusted(seed, updates)` returns why n1 distrusts a seed that sent this gossip, or
+// undefined. `fallbackSeeds` are former addresses of members, at which a moved n1 asks. `whyCutOff`
+// returns why n1 must not serve yet, with the setting that would help. `isAcceptedBy(id)` is false
+// until that member has accepted n1 at its new address.
 
 import { expect, test } from 'vitest';
 import type { GossipUpdate } from '../../../src/core/cluster/membership.js';
@@ -26,9 +31,10 @@ const updatesOf = (addresses: Addresses): GossipUpdate[] =>
 
 /**
  * Creates a data folder for n1, whose member list has the old addresses. Returns a function that
- * starts n1 on that folder, with the addresses that its settings give.
+ * starts n1 on that folder, with the addresses that its settings give. A `trusted` folder is
+ * started with --trust-folder, and a `damaged` one is being rebuilt.
  */
-function folder(
+function createFolder(
   onSave?: () => void,
 ): (
   given: Addresses,
@@ -62,14 +68,14 @@ function folder(
 }
 
 test('an address that has changed in the settings overrides the stored one, and an unchanged setting does not', async () => {
-  const start = folder();
+  const start = createFolder();
   (await start(OLD)).recordMove('n2', NEW.n2);
   const book = await start({ ...OLD, n3: NEW.n3 });
   expect([book.addressOf('n2'), book.addressOf('n3')]).toEqual([NEW.n2, NEW.n3]);
 });
 
 test('a node with only new addresses ignores seeds that know only the old ones, also after a restart', async () => {
-  const start = folder();
+  const start = createFolder();
   await start(OLD);
   for (const book of [await start(NEW), await start(NEW)]) {
     expect(book.whyDistrusted(OLD.n2, updatesOf(OLD))).toContain('may be a copy');
@@ -78,7 +84,7 @@ test('a node with only new addresses ignores seeds that know only the old ones, 
 });
 
 test('a node that has only seeds trusts them, even after it has found a member that has moved', async () => {
-  const start = folder();
+  const start = createFolder();
   await start({}, OLD.n1);
   const book = await start({}, NEW.n1);
   expect(book.addressOf('n3')).toBe(NO_ADDRESS);
@@ -87,8 +93,9 @@ test('a node that has only seeds trusts them, even after it has found a member t
 });
 
 test('a node that listens elsewhere withholds its unchanged address until a member accepts it', async () => {
-  const start = folder();
+  const start = createFolder();
   await start(OLD);
+  // For n1's own id, `isAcceptedBy` tells whether n1 may pass on its own address.
   expect((await start(OLD, NEW.n1)).isAcceptedBy('n1')).toBe(false);
   const restarted = await start(OLD, NEW.n1);
   expect(restarted.isAcceptedBy('n1')).toBe(false);
@@ -101,7 +108,7 @@ test('a node that listens elsewhere withholds its unchanged address until a memb
  * seeds.
  */
 async function createUsedFolder(seeds: string[]) {
-  const start = folder();
+  const start = createFolder();
   (await start({}, OLD.n1, seeds)).recordAcceptance('n2');
   return start;
 }
@@ -130,6 +137,7 @@ test('a moved node trusts a former member only if that member has seen it go dow
   const book = await (await createUsedFolder([]))({ n1: NEW.n1 }, NEW.n1, []);
   expect(book.whyDistrusted(OLD.n2, updateAboutSelf('dead', 5))).toBeUndefined();
   expect(book.whyDistrusted(OLD.n2, updateAboutSelf('alive', 5))).toContain('may be a copy');
+  // Generation 0 means that the member has never heard from n1.
   expect(book.whyDistrusted(OLD.n2, updateAboutSelf('dead', 0))).toContain('may be a copy');
 });
 
@@ -167,6 +175,7 @@ test('a copy that another copy has accepted forgets the original, and ignores it
   const book = await start({}, NEW.n1, []);
   book.recordMove('n2', NEW.n2);
   book.recordAcceptance('n2');
+  // n3 of the original cluster answers only now.
   expect(book.whyDistrusted(OLD.n3, updateAboutSelf('dead', 5))).toBeDefined();
   expect(book.whyCutOff()).toBeUndefined();
   expect((await start({}, NEW.n1, [])).fallbackSeeds).toEqual([]);
@@ -174,7 +183,7 @@ test('a copy that another copy has accepted forgets the original, and ignores it
 
 test('a member list supplies the addresses of new members, unless it lists this node at another address', async () => {
   const findN4 = async (listed: Addresses) => {
-    const book = await folder()(OLD);
+    const book = await createFolder()(OLD);
     book.applyLayout(
       new Layout(
         createInitialList({ members: membersAt({ ...listed, n4: 'four:1' }), replication: 3 }),
@@ -184,12 +193,13 @@ test('a member list supplies the addresses of new members, unless it lists this 
   };
   expect(await findN4(OLD)).toEqual(['four:1', true]);
   expect(await findN4({ n2: OLD.n2 })).toEqual(['four:1', true]);
+  // n1 is not at its listed address, so it may be a clone, and n4 a member of the original cluster.
   expect(await findN4(NEW)).toEqual([NO_ADDRESS, false]);
 });
 
 test('a restart that changes no address writes nothing', async () => {
   let saves = 0;
-  const start = folder(() => saves++);
+  const start = createFolder(() => saves++);
   await start(OLD);
   await start(OLD);
   saves = 0;

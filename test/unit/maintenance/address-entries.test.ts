@@ -1,6 +1,13 @@
 // Which address n1 uses for its peer n2 at startup. Each case combines what n1's folder has stored,
 // whether n1 has moved, and the address that its settings give for n2. The addresses are named
-// after their source, and src/maintenance/members/address-entries.ts explains the flags.
+// after their source: `listed` in the member list, `stored` in the folder, and `old` or `new` in
+// the settings of the last or this start. The expected flags are:
+//
+// - unconfirmed: n2 has not accepted n1 since n1's address changed.
+// - was X: n2 was at X before n1 moved.
+// - replaces X: the settings have replaced n2's address X, which remains a seed.
+// - apart: n1 and all its peers got their addresses at once, as in a copy of a whole cluster.
+// - self unconfirmed: n1 listens at a new address, advertises the old one, and is not accepted yet.
 
 import { expect, test } from 'vitest';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
@@ -14,6 +21,7 @@ const PEER = { listed: 'listed', address: 'stored', given: 'old' };
 /** The entries that n1's folder has stored, by the name of the scenario. */
 const FOLDERS = {
   empty: {},
+  // Release 0.4.0 stored no settings, and nothing about the node itself.
   '0.4.0': { n2: { listed: 'listed', address: 'stored' } },
   'outdated 0.4.0': { n2: { listed: 'earlier', address: 'stored' } },
   accepted: { n1: SELF, n2: PEER },
@@ -105,7 +113,12 @@ test.each([
   ({ folder, move, given, address, flags }) => {
     const json = JSON.stringify(Object.entries(FOLDERS[folder]));
     const settings = { node: 'n1', ...MOVES[move], given: given ? [member('n2', given)] : [] };
-    const { self, peers, replacedAddresses } = buildStartEntries(json, NODES, settings, false);
+    const { self, peers, replacedAddresses } = buildStartEntries(
+      json,
+      NODES,
+      settings,
+      /* hasNewIncarnation */ false,
+    );
     const peer = peers.get('n2');
     const found = [
       peer?.isUnconfirmed && 'unconfirmed',
@@ -116,7 +129,13 @@ test.each([
     ];
     expect([peer?.address, found.filter(Boolean).join(', ')]).toEqual([address, flags]);
 
-    const afterDataLoss = buildStartEntries(json, NODES, settings, true).peers.get('n2');
+    // After a data loss, the result is the same, except that the former address is forgotten.
+    const afterDataLoss = buildStartEntries(
+      json,
+      NODES,
+      settings,
+      /* hasNewIncarnation */ true,
+    ).peers.get('n2');
     expect(afterDataLoss).toEqual({ ...peer, formerAddress: undefined });
   },
 );

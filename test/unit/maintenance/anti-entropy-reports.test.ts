@@ -1,3 +1,8 @@
+// What anti-entropy does with the result of a comparison: totals, log lines, and the next peer. A
+// comparison ends as `complete`, `busy` (the peer is comparing with another node), `late` (its
+// deadline passed), `stopped` or `failed`. A `reason` on a complete one means that it skipped
+// unreadable data.
+
 import { describe, expect, test, vi } from 'vitest';
 import { emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
@@ -24,7 +29,10 @@ const EQUAL: ExchangeResult = {
   recordBytes: 0,
 };
 
-/** Anti-entropy whose exchanges return scripted results. The peer n9 shares no partition. */
+/**
+ * Anti-entropy whose exchanges return scripted results. The peer n9 shares no partition.
+ * `repair(result)` runs an operator's repair, whose first exchange returns `result`.
+ */
 function createScripted(ids = ['n2', 'n9']) {
   const time = createVirtualTime(0);
   const { clock, timers } = time;
@@ -115,6 +123,8 @@ describe('the result of a comparison', () => {
         return { ...EQUAL, end };
       });
       void antiEntropy.repair(Infinity);
+      // While the comparison runs, the status shows its progress: 5 partitions, less 2 that are
+      // done.
       expect(antiEntropy.peers[0]?.partitionsDiffering).toBe(3);
       await time.runReady();
       expect(antiEntropy.peers).toEqual(before);
@@ -124,6 +134,7 @@ describe('the result of a comparison', () => {
   test('is passed on to watches only if full digests were compared and no difference remains', async () => {
     const { repair, changes, exchange } = createScripted();
     await repair({});
+    // A watch starts. From now on, comparisons use full digests (`exact`).
     changes.watchedEpoch = {};
     await repair({ partitionsLeft: 1 });
     await repair({ reason: 'bad disk' });
@@ -146,6 +157,7 @@ describe('the order of comparisons', () => {
     antiEntropy.start();
     for (const id of ['n9', 'n5', 'n4']) antiEntropy.onConnected(id);
     await time.advance(1_000);
+    // n5 and n4 have just connected. The regular order is n2, n3, n4, n5.
     expect(listCompared()).toBe('n5 n2 n4');
     await time.until(() => exchange.mock.calls.length === 7, 10_000);
     expect(listCompared()).toBe('n5 n2 n4 n3 n4 n5 n2');
@@ -181,10 +193,11 @@ test('a queued comparison starts with an aborted signal if its caller or the nod
 
 test('a node stops counting as catching up after two seconds without progress, until its hints are gone', async () => {
   const time = createVirtualTime();
-  let hinted = 5;
-  const catchUp = new HintCatchUpTracker(time.clock, () => hinted);
+  let pendingHints = 5;
+  const catchUp = new HintCatchUpTracker(time.clock, () => pendingHints);
   catchUp.isCatchingUp('n2');
   await time.advance(2_000);
-  const states = [5, 0, 9].map((count) => ((hinted = count), catchUp.isCatchingUp('n2')));
+  // Still 5 hints, so no progress. Then none. Then new hints, which start a new catch-up.
+  const states = [5, 0, 9].map((count) => ((pendingHints = count), catchUp.isCatchingUp('n2')));
   expect(states).toEqual([false, false, true]);
 });

@@ -1,5 +1,9 @@
 // The anti-entropy loops of three real replicas in virtual time. Nodes are given by index, 0 to 2,
 // and each compares with one peer per second.
+//
+// `three.hold` stores records on one replica only, and `put(key, atMs)` describes one. A peer's
+// `asked` lists the RPCs that it was sent, and a comparison starts with `digests`.
+// `beginOwnComparison` makes a replica answer "busy" until the function that it returns is called.
 
 import { expect, test } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
@@ -62,7 +66,7 @@ async function createCluster(held: readonly (readonly Held[])[] = []): Promise<C
   return { three, antiEntropy, exchangeQueues, peersByNode, catchingUp, notServing, warned };
 }
 
-function some(count: number, name: string): Held[] {
+function makeRecords(count: number, name: string): Held[] {
   return Array.from({ length: count }, (_, i) => put(`${name}/${i}`));
 }
 
@@ -72,7 +76,11 @@ function areEqual(three: ThreeReplicas): boolean {
 }
 
 test('replicas that differ are equal after a few intervals, without an operator', async () => {
-  const held = [some(40, 'a'), [...some(40, 'b'), put('a/3', 9)], some(40, 'c')];
+  const held = [
+    makeRecords(40, 'a'),
+    [...makeRecords(40, 'b'), put('a/3', 9)],
+    makeRecords(40, 'c'),
+  ];
   const { three, antiEntropy } = await createCluster(held);
   const before = await Promise.all(NODES.map((_, node) => three.contents(node)));
   await three.time.advance(6_000);
@@ -86,7 +94,7 @@ test('replicas that differ are equal after a few intervals, without an operator'
 });
 
 test('equal replicas cost about a hundred bytes per interval', async () => {
-  const { three, antiEntropy } = await createCluster(NODES.map(() => some(50, 'same')));
+  const { three, antiEntropy } = await createCluster(NODES.map(() => makeRecords(50, 'same')));
   await three.time.advance(60_000);
   for (const { totals } of antiEntropy) {
     expect(totals.rounds).toBeGreaterThan(50);
@@ -105,25 +113,27 @@ test('a peer that has just connected is compared soon, and one that is not conne
   expect(toSecond.asked.length).toBeGreaterThan(8);
   toThird.connected = true;
   antiEntropy[0]?.onConnected('n3');
+  // Well under the regular interval of a second.
   await three.time.advance(350);
   expect(toThird.asked).toEqual(['digests']);
 });
 
 test('a busy peer is asked again soon', async () => {
-  const { three, peersByNode, antiEntropy } = await createCluster([some(5, 'a')]);
+  const { three, peersByNode, antiEntropy } = await createCluster([makeRecords(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
-  const end = three.of(1).treeRpcs.beginOwnComparison();
+  const endBusy = three.of(1).treeRpcs.beginOwnComparison();
   const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   await three.time.advance(5_000);
+  // Without retries, n2 would be asked only every other second.
   expect(toSecond.asked.length).toBeGreaterThan(8);
   expect(new Set(toSecond.asked)).toEqual(new Set(['digests']));
-  end();
+  endBusy();
   await three.time.advance(3_000);
   expect(areEqual(three)).toBe(true);
 });
 
 test('a peer that is always busy does not keep a node from comparing with others', async () => {
-  const { three, peersByNode, antiEntropy } = await createCluster([some(5, 'a')]);
+  const { three, peersByNode, antiEntropy } = await createCluster([makeRecords(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
   three.of(1).treeRpcs.beginOwnComparison();
   const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
@@ -134,7 +144,7 @@ test('a peer that is always busy does not keep a node from comparing with others
 });
 
 test('a peer is not compared while its hints are being delivered', async () => {
-  const { three, peersByNode, catchingUp } = await createCluster([some(50, 'missed')]);
+  const { three, peersByNode, catchingUp } = await createCluster([makeRecords(50, 'missed')]);
   catchingUp.add('n2');
   for (const node of [0, 1, 2]) {
     three.of(node).treeRpcs.isCatchingUp = (other) => catchingUp.has(other);
@@ -161,7 +171,7 @@ test('a node that does not serve, or has stopped, starts no comparisons', async 
 });
 
 test('a comparison that keeps failing is logged once', async () => {
-  const { three, peersByNode, antiEntropy, warned } = await createCluster([some(5, 'a')]);
+  const { three, peersByNode, antiEntropy, warned } = await createCluster([makeRecords(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
   const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   toSecond.failing = () => ({ kind: 'refused', code: 'STORE_FAILED', message: 'it is damaged' });
@@ -171,7 +181,7 @@ test('a comparison that keeps failing is logged once', async () => {
 });
 
 test('stopping ends a comparison in progress at once', async () => {
-  const { three, peersByNode, antiEntropy } = await createCluster([some(50, 'a')]);
+  const { three, peersByNode, antiEntropy } = await createCluster([makeRecords(50, 'a')]);
   const [toSecond] = peersByNode[0] as [FarPeer, FarPeer];
   toSecond.delayMs = 1e9;
   antiEntropy[0]?.onConnected('n2');
@@ -182,9 +192,12 @@ test('stopping ends a comparison in progress at once', async () => {
 });
 
 test('an operator repair compares with every peer now, waits for busy ones, and reports progress', async () => {
-  const { three, antiEntropy, peersByNode } = await createCluster([some(60, 'a'), some(60, 'b')]);
-  const busyUntil = three.of(2).treeRpcs.beginOwnComparison();
-  three.time.timers.after(700, busyUntil);
+  const { three, antiEntropy, peersByNode } = await createCluster([
+    makeRecords(60, 'a'),
+    makeRecords(60, 'b'),
+  ]);
+  const endBusy = three.of(2).treeRpcs.beginOwnComparison();
+  three.time.timers.after(700, endBusy);
   const finished: string[] = [];
   const deadlineMs = three.time.clock.monotonicMs() + 10_000;
   const reports = await three.finish(
@@ -201,12 +214,13 @@ test('an operator repair compares with every peer now, waits for busy ones, and 
   const [, toThird] = peersByNode[0] as [FarPeer, FarPeer];
   toThird.connected = false;
   const again = await three.finish((antiEntropy[0] as AntiEntropy).repair(deadlineMs + 10_000));
+  // A peer that is not connected has no result.
   expect(again.map(({ result }) => result?.end)).toEqual(['complete', undefined]);
 });
 
 test('comparisons that one node starts run one after another', async () => {
   const three = await ThreeReplicas.open();
-  await three.hold(0, some(30, 'a'));
+  await three.hold(0, makeRecords(30, 'a'));
   const exchangeQueues = new ExchangeQueue({ ...three.ports(0), markBusy: () => () => {} });
   const log: string[] = [];
   const compare = (name: string) =>
@@ -224,7 +238,7 @@ test('comparisons that one node starts run one after another', async () => {
   expect(log).toEqual(['a', 'b', 'c'].flatMap((name) => [`${name} begins`, `${name} ends`]));
 });
 
-test('a node counts as busy while requests are in flight, and for a moment afterwards', () => {
+test('a node counts as busy while requests are in flight, or if one has begun since the last check', () => {
   const time = createVirtualTime();
   let [inFlight, begun] = [0, 0];
   const isBusy = createBusyCheck(
@@ -242,25 +256,27 @@ test('a node counts as busy while requests are in flight, and for a moment after
 
 test('comparing waits while hints are delivered, but only for a bounded time', async () => {
   const time = createVirtualTime();
-  let hinted = 0;
-  const catchUp = new HintCatchUpTracker(time.clock, () => hinted);
+  let pendingHints = 0;
+  const catchUp = new HintCatchUpTracker(time.clock, () => pendingHints);
   expect(catchUp.isCatchingUp('n2')).toBe(false);
-  hinted = 1_000;
+  pendingHints = 1_000;
   expect(catchUp.isCatchingUp('n2')).toBe(true);
   await time.advance(1_900);
-  hinted = 900;
+  pendingHints = 900;
   expect(catchUp.isCatchingUp('n2')).toBe(true);
   await time.advance(1_900);
   expect(catchUp.isCatchingUp('n2')).toBe(true);
+  // The last progress is now more than 2 s ago, so the wait ends.
   await time.advance(200);
   expect(catchUp.isCatchingUp('n2')).toBe(false);
   catchUp.onConnected('n2');
+  // Even with steady progress, the wait ends after 30 s.
   for (let second = 0; second < 30; second++) {
     expect(catchUp.isCatchingUp('n2')).toBe(true);
-    hinted -= 1;
+    pendingHints -= 1;
     await time.advance(1_000);
   }
   expect(catchUp.isCatchingUp('n2')).toBe(false);
-  hinted = 0;
+  pendingHints = 0;
   expect(catchUp.isCatchingUp('n2')).toBe(false);
 });

@@ -1,6 +1,6 @@
 // When a node may serve: at its first start, after a restart, and after losing data. The nodes are
-// real, and run in virtual time. `cluster.start(id, true)` starts a node with --trust-folder, and
-// `diskOf(id).restore()` without a backup empties its disk.
+// real, and run in virtual time. `diskOf(id).restore()` without a backup empties a node's disk.
+// `held` reads a key from one node alone. The last argument of `untilServing` is its time limit.
 
 import { describe, expect, test } from 'vitest';
 import { COMMIT_COUNTER_KEY, sealNumber } from '../../../src/replica/store/meta.js';
@@ -17,6 +17,7 @@ async function threeNodes(): Promise<ScriptedCluster> {
   for (const id of cluster.ids) await cluster.start(id);
   await cluster.untilServing(cluster.ids, SECOND);
   expect(await cluster.put('n1', 'k', 'first')).toBe('stored');
+  // Let gossip tell every node the commit counters of the others.
   await cluster.advance(3 * SECOND);
   return cluster;
 }
@@ -64,7 +65,7 @@ describe('the first start', () => {
   });
 
   test('of five replicas needs four of them', async () => {
-    const cluster = new ScriptedCluster(5, 5);
+    const cluster = new ScriptedCluster(5, /* replication */ 5);
     for (const id of ['n1', 'n2', 'n3']) await cluster.start(id);
     await cluster.advance(MINUTE);
     expect(cluster.serves('n1') || cluster.serves('n2') || cluster.serves('n3')).toBe(false);
@@ -79,7 +80,7 @@ describe('the first start', () => {
     expect(cluster.servingState('n1')).toContain('it needs n3 to ');
     for (const id of ['n1', 'n2']) {
       await cluster.stop(id);
-      await cluster.start(id, true);
+      await cluster.start(id, /* trustFolder */ true);
       expect(cluster.servingState(id)).toBe('serving');
     }
     await cluster.until(
@@ -96,7 +97,7 @@ describe('the first start', () => {
   test('continues after an interruption, whatever had been recorded', async () => {
     const cluster = new ScriptedCluster(3);
     for (const id of cluster.ids) await cluster.start(id);
-    // All have met by now, and none serves yet.
+    // Advance in small steps, to interrupt the start as soon as n1 serves.
     for (let ms = 0; ms < 200 && !cluster.serves('n1'); ms++) {
       await cluster.advance(0.5);
     }
@@ -183,10 +184,10 @@ describe('a node that comes back', () => {
     'without a commit that its peers remember is rebuilt, even if it meets them only after %i further starts',
     async (starts) => {
       const cluster = await threeNodes();
-      const told = cluster.node('n2').replica.peerMemory.of('n3')?.commitCounter ?? 0;
+      const rememberedCounter = cluster.node('n2').replica.peerMemory.of('n3')?.commitCounter ?? 0;
       await cluster.stop('n3');
       // A torn log, as after any crash. But this part of it had been synced.
-      setCommitCounter(cluster.diskOf('n3'), told - 1);
+      setCommitCounter(cluster.diskOf('n3'), rememberedCounter - 1);
       await cluster.stop('n1');
       await cluster.stop('n2');
       for (let i = 0; i < starts; i++) {
@@ -196,6 +197,7 @@ describe('a node that comes back', () => {
       }
       await cluster.start('n3');
       await cluster.untilServing(['n3'], MINUTE);
+      // New commits raise n3's counter past the remembered one, which must not hide the loss.
       for (let i = 0; i < 5; i++) {
         const commit = cluster.node('n3').replica.introductions.persist();
         await cluster.advance(10);
@@ -235,6 +237,7 @@ describe('a node that comes back', () => {
     await cluster.advance(SECOND);
     const { replica } = cluster.node('n3');
     const why = { kind: 'refused', code: 'UNAVAILABLE', message: expect.stringContaining('n1') };
+    // Any RPC will do. This one asks for the horizons of all partitions.
     const request = { partitions: new Uint8Array(32).fill(0xff), placementVersion: 1 };
     expect(await replica.callRpc('horizons', request, Infinity)).toMatchObject(why);
     expect(cluster.servingState('n3')).toContain(
@@ -261,7 +264,7 @@ describe('a node whose store is damaged, and whose data has no other replica,', 
           advice: expect.stringContaining('--trust-folder') as string,
         });
       }
-      await cluster.start('n1', true);
+      await cluster.start('n1', /* trustFolder */ true);
       await cluster.untilServing(['n1'], SECOND);
       expect(await cluster.get('n1', 'k')).toBe('v');
     },
@@ -309,6 +312,8 @@ describe('two replicas of a key that have both lost data', () => {
       else damageLog(cluster.diskOf(id));
     }
     for (const id of ids) await cluster.start(id);
+    // All waiting nodes must name the same node to restart with --trust-folder. The last one needs
+    // no restart.
     for (let step = 1; step < ids.length; step++) {
       await cluster.advance(MINUTE);
       const waiting = ids.filter((id) => !cluster.serves(id));
@@ -317,7 +322,7 @@ describe('two replicas of a key that have both lost data', () => {
       );
       expect(advised).toEqual(waiting.map(() => waiting[0]));
       await cluster.stop(waiting[0] ?? '');
-      await cluster.start(waiting[0] ?? '', true);
+      await cluster.start(waiting[0] ?? '', /* trustFolder */ true);
     }
     await cluster.untilServing(cluster.ids, 10 * SECOND);
     for (const id of cluster.ids) expect(await cluster.held(id, 'k')).toBe('first');
@@ -326,13 +331,14 @@ describe('two replicas of a key that have both lost data', () => {
 
 test("a member that is misrouted to a clone does not stop the clone's original", async () => {
   const cluster = await threeNodes();
-  const staging = new ScriptedCluster(3, 3, cluster);
+  const staging = new ScriptedCluster(3, /* replication */ 3, /* beside */ cluster);
   for (const id of cluster.ids) await cluster.stop(id);
   for (const id of cluster.ids) staging.diskOf(id).restore(cluster.diskOf(id).backup());
   for (const id of staging.ids) await staging.start(id);
   for (const id of ['n1', 'n2']) await cluster.start(id);
   await cluster.untilServing(['n1', 'n2'], MINUTE);
 
+  // When n3 dials n1, it reaches the n1 of the clone.
   cluster.misroute('n3', 'n1', staging);
   await cluster.start('n3');
   await cluster.advance(5 * SECOND);

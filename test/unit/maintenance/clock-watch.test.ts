@@ -1,3 +1,7 @@
+// A `ClockWatch` estimates the clocks of its peers from pings, here once a second. It quarantines
+// its node while the node's clock is more than 500 ms from the median. An `offsetMs` is how far the
+// median, or a peer, is ahead of this node. `toBeCloseTo(x, -1)` allows an error of 5 ms.
+
 import { expect, test } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { ClockWatch } from '../../../src/maintenance/gossip/clock-watch.js';
@@ -37,6 +41,7 @@ interface ClockFixture {
   readonly own: VirtualClock;
   readonly peers: readonly [ClockPeer, ClockPeer];
   readonly watch: ClockWatch;
+  /** True for each logged start of a quarantine, and false for each end. */
   readonly changes: boolean[];
 }
 
@@ -111,6 +116,7 @@ test('the offset is taken from the recent ping with the shortest round trip', as
   n2.backMs = 400;
   await time.advance(900);
   expect(watch.peers()[0]).toMatchObject({ nodeId: 'n2', roundTripMs: 401 });
+  // The estimate assumes equal delays in both directions, so it is off by half of the 400 ms.
   expect(watch.peers()[0]?.offsetMs).toBeLessThan(-190);
   n2.backMs = 1;
   await time.advance(1_000);
@@ -147,6 +153,8 @@ test('half of 100 members confirm the time, although gossip reaches only a few e
   const peers = Array.from({ length: 99 }, (_, at) => `n${at}`);
   const watch = new ClockWatch({ peers: () => peers, clock, maxDriftMs: 500, log: silentLog });
   const startMs = clock.wallMs();
+  // The confirmed time is one that half of the members have reached: this node and 49 peers.
+  // Without that many recent readings, it is -Infinity.
   for (const peer of peers.slice(0, 49)) {
     expect(watch.confirmedWallMs()).toBe(-Infinity);
     watch.recordReading(peer, { wallMs: clock.wallMs(), quarantined: false }, clock.monotonicMs());

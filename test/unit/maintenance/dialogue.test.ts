@@ -1,3 +1,7 @@
+// A `ComparisonSession` makes the calls of one anti-entropy comparison to two replicas, `self` and
+// `peer`. Once it has ended, its calls return undefined. `finish` returns how it ended: `late`
+// means that its deadline passed.
+
 import { describe, expect, test, vi } from 'vitest';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import {
@@ -20,7 +24,7 @@ function createSession(
   options: Partial<ComparisonSessionOptions> = {},
 ): ComparisonSession {
   const { clock, timers } = time;
-  const pace = new Pacer(clock, timers, () => false, 0);
+  const pace = new Pacer(clock, timers, /* isBusy */ () => false, /* pauseRatio */ 0);
   const deadlineMs = clock.monotonicMs() + 1_000;
   const signal = undefined;
   return new ComparisonSession({
@@ -38,7 +42,7 @@ function createSession(
   });
 }
 
-const KEYS = { from: 'n1', partition: 0, segments: [0] };
+const KEYS_REQUEST = { from: 'n1', partition: 0, segments: [0] };
 
 test('a session keeps no answers in memory, however long it lasts', async () => {
   const answered: WeakRef<object>[] = [];
@@ -48,10 +52,11 @@ test('a session keeps no answers in memory, however long it lasts', async () => 
     return reply;
   });
   const session = createSession(peer, createVirtualTime());
-  for (let i = 0; i < 100; i++) await session.callPeer('keys', KEYS);
+  for (let i = 0; i < 100; i++) await session.callPeer('keys', KEYS_REQUEST);
   await collectGarbage();
   const kept = answered.filter((reply) => reply.deref() !== undefined).length;
   expect(session.hasEnded).toBe(false);
+  // A leak would keep all 100.
   expect(kept).toBeLessThan(10);
 });
 
@@ -59,14 +64,14 @@ test('the end of a session releases all waiting calls', async () => {
   const time = createVirtualTime();
   const peer = createPeer('n2', () => new Promise(() => {}));
   const session = createSession(peer, time);
-  const asked = Promise.all([session.callPeer('keys', KEYS), session.wait(1e9)]);
+  const asked = Promise.all([session.callPeer('keys', KEYS_REQUEST), session.wait(1e9)]);
   const over = session.whenEnded();
   await time.advance(1_000);
   expect(await asked).toEqual([undefined, undefined]);
   await over;
   await session.whenEnded();
   await session.wait(1e9);
-  expect(await session.callPeer('keys', KEYS)).toBeUndefined();
+  expect(await session.callPeer('keys', KEYS_REQUEST)).toBeUndefined();
   expect(session.finish({ end: 'complete' }).end).toBe('late');
 });
 
@@ -75,7 +80,7 @@ const HEALTHY = createPeer('n2', () => REPLY);
 
 test('only messages to and from the peer count as traffic', async () => {
   const session = createSession(HEALTHY, createVirtualTime());
-  await session.listBoth(KEYS);
+  await session.listBoth(KEYS_REQUEST);
   // A message counts as 40 bytes, plus its byte arrays, plus 2 bytes for each list element.
   expect(session.traffic).toEqual({
     requests: 1,
@@ -96,8 +101,8 @@ test.each([
     const peer = createPeer('n2', () => REPLY);
     const ask = vi.spyOn(peer, 'callRpc');
     const session = createSession(peer, time, { deadlineMs: nowMs + leftMs });
-    await session.callPeer('keys', KEYS);
-    await session.callPeer('segments', { ...KEYS, groups: new Uint8Array(0), wide: false });
+    await session.callPeer('keys', KEYS_REQUEST);
+    await session.callPeer('segments', { ...KEYS_REQUEST, groups: new Uint8Array(0), wide: false });
     expect(ask.mock.calls.map((call) => call[2] - nowMs)).toEqual(timeoutsMs);
   },
 );
@@ -106,7 +111,7 @@ test('a session that begins after its deadline, or aborted, sends nothing', asyn
   const time = createVirtualTime();
   const answer = vi.fn<() => object>(() => REPLY);
   for (const options of [{ deadlineMs: time.clock.monotonicMs() }, { signal: AbortSignal.abort() }])
-    await createSession(createPeer('n2', answer), time, options).callPeer('keys', KEYS);
+    await createSession(createPeer('n2', answer), time, options).callPeer('keys', KEYS_REQUEST);
   expect(answer).not.toHaveBeenCalled();
 });
 
@@ -117,7 +122,10 @@ describe.each(['self', 'peer'] as const)('if the replica "%s"', (side) => {
   test("never answers, the other replica's answer is not used", async () => {
     const time = createVirtualTime();
     const session = createWith(() => new Promise(() => {}), time);
-    const answers = Promise.all([session.listBoth(KEYS), session.callBoth('keys', KEYS)]);
+    const answers = Promise.all([
+      session.listBoth(KEYS_REQUEST),
+      session.callBoth('keys', KEYS_REQUEST),
+    ]);
     await time.advance(1_000);
     expect(await answers).toEqual([undefined, undefined]);
   });
@@ -127,7 +135,8 @@ describe.each(['self', 'peer'] as const)('if the replica "%s"', (side) => {
     ['fails to list its keys', { kind: 'failed', code: 'STORE_FAILED' }],
   ])('%s, only that replica is blamed', async (_, { kind, code }) => {
     const session = createWith(() => ({ kind, code, message: 'no' }));
-    expect(await session.listBoth(KEYS)).toBeUndefined();
+    expect(await session.listBoth(KEYS_REQUEST)).toBeUndefined();
+    // A later failure of the other replica must not replace the first.
     session.fail('n2', { kind: 'failed', code: 'UNAVAILABLE', message: 'later' });
     expect([session.failedNodeId, session.finish({ end: 'complete' }).reason]).toEqual([
       'bad',

@@ -1,6 +1,11 @@
 // Exchanges between real replicas in virtual time. Replicas are given by index, 0 to 2.
 // `three.hold` stores records on one replica only, and `three.far` reaches a replica over a
 // network.
+//
+// `put(key, atMs, valueBytes)` describes a record. An exchange descends through the hash trees with
+// the RPCs `digests`, `segments` and `keys`, and then copies records. It ends as `complete`,
+// `busy`, `not-ready` (no hash trees), `late` (past its deadline), `stopped` or `failed`.
+// `partitionsLeft` counts the partitions that still differ.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -13,7 +18,11 @@ import { bytes } from '../replica/fixtures.js';
 import { formatRebuildAdvice } from '../../../src/core/rebuild-advice.js';
 import { merged, NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 
-const BUSY: ReplicaFailure = { kind: 'refused', code: 'OVERLOADED', message: 'too much to do' };
+const OVERLOADED: ReplicaFailure = {
+  kind: 'refused',
+  code: 'OVERLOADED',
+  message: 'too much to do',
+};
 const UNREADABLE: ReplicaFailure = {
   kind: 'refused',
   code: 'STORE_FAILED',
@@ -103,6 +112,7 @@ describe('an exchange', () => {
           const traffic = result.bytesSent + result.bytesReceived;
           // Each record has a header of 25 bytes, and a value of 100.
           expect(result.recordBytes).toBe(differing * (25 + 100));
+          // Beside the records, allow a fixed amount for digests, and some for each differing key.
           expect(traffic).toBeLessThanOrEqual(6_000 + result.recordBytes + differing * 1_200);
         },
       ),
@@ -117,6 +127,7 @@ describe('an exchange', () => {
     const [before, theirs] = [await three.contents(0), await three.contents(1)];
     const pulled = await three.exchange(0, three.far(1), { onlyPulls: true });
     expect(copies(pulled)).toEqual({ pulled: 1, pushed: 0 });
+    // The keys a and b are newer here, and were not pushed.
     expect(pulled.partitionsLeft).toBe(2);
     expect(await three.contents(0)).toEqual(merged([before, theirs]));
     expect(await three.contents(1)).toEqual(theirs);
@@ -138,6 +149,7 @@ describe('an exchange', () => {
     await three.hold(0, [put('hidden', 1)]);
     const peer = three.far(1);
     let hidden = 0;
+    // Answer a request for half-length (not `wide`) segment digests with the caller's own.
     peer.alterReply = (kind, request, reply) => {
       const { groups, partition, wide } = request as RpcRequest<'segments'>;
       if (kind !== 'segments' || groups.length === 0 || wide) return reply;
@@ -203,6 +215,7 @@ describe('an exchange', () => {
     await three.hold(0, [put('old here', 1), put('older there', 9), put('new', 9)]);
     await three.hold(1, [put('older there', 1)]);
     const horizon = new Uint8Array(16);
+    // The version 5 ms after the start. Its wall time is followed by a 16-bit counter.
     new DataView(horizon.buffer).setBigUint64(0, BigInt(1_700_000_000_005) << 16n);
     const { differences } = await three.exchange(0, three.far(1), { horizon });
     const sum = (pick: (one: (typeof differences)[number]) => number): number =>
@@ -225,7 +238,7 @@ describe('an exchange', () => {
     await three.hold(0, many(300));
     const peer = three.far(1);
     let refusals = 100;
-    peer.failing = (kind) => (kind === 'apply' && refusals-- > 0 ? BUSY : undefined);
+    peer.failing = (kind) => (kind === 'apply' && refusals-- > 0 ? OVERLOADED : undefined);
     const result = await three.exchange(0, peer);
     expect(result).toMatchObject({ end: 'complete', partitionsLeft: 0 });
     expect(await three.contents(1)).toEqual(await three.contents(0));
@@ -261,6 +274,7 @@ describe('an exchange', () => {
       const { durationMs, differences } = await three.exchange(0, peer, { busy: () => busy });
       expect(differences.length).toBeGreaterThan(240);
       // One after another, 250 partitions would take four round trips each.
+      // A round trip takes twice the delay of 60 ms.
       expect(durationMs / 120).toBeLessThan(maxRoundTrips);
     },
   );
@@ -281,20 +295,20 @@ describe('an exchange', () => {
 
 describe('an exchange ends by itself', () => {
   const cases = fc.record({
-    step: fc.integer({ min: 0, max: 60 }),
+    afterMs: fc.integer({ min: 0, max: 60 }),
     how: fc.constantFrom('cut' as const, 'stop' as const, 'deadline' as const, 'silence' as const),
   });
 
   test('when the peer disappears, when it is stopped, and at its deadline', async () => {
     await fc.assert(
-      fc.asyncProperty(cases, async ({ step, how }) => {
+      fc.asyncProperty(cases, async ({ afterMs, how }) => {
         const three = await ThreeReplicas.open();
         await three.hold(0, many(30, 'own'));
         await three.hold(1, many(30, 'theirs'));
         const peer = three.far(1);
         const stop = new AbortController();
-        const atMs = three.time.clock.monotonicMs() + step;
-        three.time.timers.after(step, () => {
+        const atMs = three.time.clock.monotonicMs() + afterMs;
+        three.time.timers.after(afterMs, () => {
           if (how === 'cut') peer.cut = true;
           if (how === 'silence') peer.delayMs = 1e9;
           if (how === 'stop') stop.abort();
@@ -309,7 +323,7 @@ describe('an exchange ends by itself', () => {
         // An exchange notices a broken connection at its next request, which may follow the 50 ms
         // that it waits for writes in flight.
         const atMostMs = { cut: 55, stop: 0, deadline: 0, silence: 20_000 }[how];
-        expect(durationMs).toBeLessThanOrEqual(step + atMostMs);
+        expect(durationMs).toBeLessThanOrEqual(afterMs + atMostMs);
         // A later exchange completes the work.
         await three.time.advance(30_000);
         expect((await three.exchange(0, three.far(1))).end).toBe('complete');
@@ -351,8 +365,8 @@ describe('an exchange ends by itself', () => {
         three.time.timers.after(lagMs, () => resolve(undefined));
       }).then(() => three.begin(1, three.far(0)));
       const [here, there] = await three.finish(Promise.all([three.begin(0, three.far(1)), later]));
-      const went = [here, there].filter(({ recordBytes }) => recordBytes > 0);
-      expect(went.length).toBeLessThanOrEqual(1);
+      const copying = [here, there].filter(({ recordBytes }) => recordBytes > 0);
+      expect(copying.length).toBeLessThanOrEqual(1);
       await three.time.advance(2_000);
       await three.exchange(0, three.far(1));
     }
@@ -363,7 +377,7 @@ test('an exchange does not end before the retry of its last copy', async () => {
   const three = await ThreeReplicas.open();
   await three.hold(0, [put('a')]);
   const peer = three.far(1);
-  peer.failing = (kind) => (kind === 'apply' && peer.applies === 1 ? BUSY : undefined);
+  peer.failing = (kind) => (kind === 'apply' && peer.applies === 1 ? OVERLOADED : undefined);
   expect((await three.exchange(0, peer)).differences).toMatchObject([{ pushed: 1 }]);
 });
 
@@ -401,6 +415,7 @@ test('a record below the later horizon of the peer is not sent, and its partitio
   const three = await ThreeReplicas.open();
   await three.hold(0, [put('a')]);
   const peer = three.far(1);
+  // A horizon far in the future.
   const committed = Buffer.alloc(16, 0x7f);
   peer.alterReply = (kind, _, reply) => (kind === 'keys' ? { ...reply, committed } : reply);
   expect(await three.exchange(0, peer)).toMatchObject({

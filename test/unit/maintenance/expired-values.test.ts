@@ -1,5 +1,7 @@
 // While a replica is down, the horizon cannot advance, so nodes replace expired values with
 // tombstones to free their space. These tests run a simulated cluster, with fast tombstone GC.
+//
+// `untilDisks(sim, 'tombstone tombstone old')` waits until n1, n2 and n3 hold those records.
 
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -13,7 +15,7 @@ import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js'
 const FAST_GC = { horizonEveryMs: 500, horizonLagMs: 2_000 };
 const KEY = 'session/1';
 const KEY_BYTES = Buffer.from(KEY);
-const BRIEF = { ttlMs: 1_000, consistency: 'ALL' } as const;
+const SHORT_LIVED = { ttlMs: 1_000, consistency: 'ALL' } as const;
 const HOUR_MS = 3_600_000;
 
 /** Returns the key's record on the disk of a node. */
@@ -40,7 +42,7 @@ test('an expired value is replaced while a node is down, and its older value doe
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'old', { consistency: 'ALL' });
-    sim.machine('n3').crash(false);
+    sim.machine('n3').crash(/* power failure */ false);
     await kv.put(KEY, 'new', { ttlMs: 1_000 });
     await untilDisks(sim, 'tombstone tombstone old');
     expect(await kv.get(KEY)).toBeUndefined();
@@ -51,10 +53,10 @@ test('an expired value is replaced while a node is down, and its older value doe
 test('a newer write that only the absent node has wins over the tombstone', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
-    await kv.put(KEY, 'old', BRIEF);
+    await kv.put(KEY, 'old', SHORT_LIVED);
     await sim.sleep(10);
     await sim.store(['n3'], KEY, 'new');
-    sim.machine('n3').crash(false);
+    sim.machine('n3').crash(/* power failure */ false);
     await untilDisks(sim, 'tombstone tombstone new');
     sim.machine('n3').start();
     await untilDisks(sim, 'new new new');
@@ -65,7 +67,7 @@ test('the tombstone of a value below the horizon stays while a node is down, so 
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'value', { ttlMs: 8_000, consistency: 'ALL' });
-    const partition = partitionOf(hashKey(KEY_BYTES, false));
+    const partition = partitionOf(hashKey(KEY_BYTES, /* keyGroups */ false));
     // Delete another key of the partition, so that its horizon advances past the value.
     let neighbor = 0;
     while (partitionOf(hashKey(Buffer.from(`${neighbor}`), false)) !== partition) neighbor++;
@@ -73,7 +75,7 @@ test('the tombstone of a value below the horizon stays while a node is down, so 
     await sim.sleep(5_000);
     const { committed } = sim.node('n1').replica.horizons.of(partition);
     expect(isAtOrBelow(recordOn(sim, 'n1') as Uint8Array, committed)).toBe(true);
-    sim.machine('n3').crash(false);
+    sim.machine('n3').crash(/* power failure */ false);
     await sim.sleep(10_000);
     expect(disks(sim)).toBe('tombstone tombstone value');
     sim.machine('n3').start();
@@ -87,7 +89,7 @@ test.each([
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'live', { ttlMs: HOUR_MS, consistency: 'ALL' });
-    for (const id of ['n1', ...down]) sim.machine(id).crash(false);
+    for (const id of ['n1', ...down]) sim.machine(id).crash(/* power failure */ false);
     sim.machine('n1').clock.setSkew(2 * HOUR_MS);
     sim.machine('n1').start();
     await sim.sleep(15_000);
@@ -98,22 +100,23 @@ test.each([
 test('the tombstone of a compare-and-set remembers its outcome, and the key can be taken again', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
-    sim.machine('n3').crash(false);
+    sim.machine('n3').crash(/* power failure */ false);
     await kv.cas(KEY, { expect: 'absent', ttlMs: 1_000 }, 'first');
     await untilDisks(sim, 'first first nothing');
     const readTable = () => decodeRecord(recordOn(sim, 'n1') as Uint8Array)?.dedupTable?.join();
     const table = readTable();
     await untilDisks(sim, 'tombstone tombstone nothing');
+    // The fallback makes the test fail if both tables are missing.
     expect(readTable() ?? 'none').toBe(table);
     await kv.cas(KEY, { expect: { value: 'first' } }, 'wrong');
     await kv.cas(KEY, { expect: 'absent' }, 'second');
     expect(await kv.get(KEY, { consistency: 'LINEARIZABLE' })).toBe('second');
   }));
 
-test('a value whose tombstone a promise has refused is replaced by a later pass', () =>
+test('a value whose tombstone was refused because of a promised ballot is replaced by a later pass', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
-    await (await sim.connect()).put(KEY, 'value', BRIEF);
-    sim.machine('n3').crash(false);
+    await (await sim.connect()).put(KEY, 'value', SHORT_LIVED);
+    sim.machine('n3').crash(/* power failure */ false);
     const promises = ['n1', 'n2'].map((id) => sim.node(id).replica.promises);
     const ballot = encodeVersion({
       wallMs: sim.wallMs + 1,
@@ -122,19 +125,21 @@ test('a value whose tombstone a promise has refused is replaced by a later pass'
       writerLo: 1,
     });
     for (const promised of promises) {
+      // Promise a ballot above the value, and keep the node from settling that round by itself.
       promised.collectUnsettled = () => [];
-      promised.raise(KEY_BYTES, hashKey(KEY_BYTES, false), ballot);
+      promised.raise(KEY_BYTES, hashKey(KEY_BYTES, /* keyGroups */ false), ballot);
     }
     await sim.sleep(6_000);
     expect(disks(sim)).toBe('value value value');
+    // End the promises, so that the tombstone is no longer refused.
     for (const promised of promises)
-      promised.endUpToHorizon(partitionOf(hashKey(KEY_BYTES, false)), ballot);
+      promised.endUpToHorizon(partitionOf(hashKey(KEY_BYTES, /* keyGroups */ false)), ballot);
     await untilDisks(sim, 'tombstone tombstone value');
   }));
 
 test('values are also replaced if a connected replica keeps the horizon from moving', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
-    await (await sim.connect()).put(KEY, 'value', BRIEF);
+    await (await sim.connect()).put(KEY, 'value', SHORT_LIVED);
     sim.machine('n3').disk.full = true;
     await untilDisks(sim, 'tombstone tombstone value');
     expect(sim.node('n1').connections.others.every(({ connected }) => connected)).toBe(true);
@@ -143,11 +148,12 @@ test('values are also replaced if a connected replica keeps the horizon from mov
 test('a watch receives no change when an expired value is replaced', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
-    sim.machine('n3').crash(false);
+    sim.machine('n3').crash(/* power failure */ false);
     await kv.put(KEY, 'value', { ttlMs: 3_000 });
     const seen: string[] = [];
     for await (const change of kv.watch({ prefix: 'session/' })) {
       if (change.type !== 'put' && change.type !== 'delete') continue;
+      // The first change is the put of KEY. The next must be that of session/2, and not a delete.
       if (seen.push(`${change.type} ${change.keyText}`) === 2) break;
       await untilDisks(sim, 'tombstone tombstone nothing');
       await kv.put('session/2', 'value');
@@ -159,7 +165,7 @@ test('a healthy cluster removes expired values without writing tombstones', () =
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     for (let i = 0; i < 50; i++) {
-      await kv.put(`session/${i}`, 'value', BRIEF);
+      await kv.put(`session/${i}`, 'value', SHORT_LIVED);
       await sim.sleep(200);
     }
     const replicas = sim.world.nodes.map(({ id }) => sim.node(id).replica);

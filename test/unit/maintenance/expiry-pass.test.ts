@@ -1,3 +1,6 @@
+// Tombstone GC cannot remove expired values while a replica is missing. An expiry pass then
+// *cleans* the partition: it replaces those values with tombstones.
+
 import { expect, test, vi } from 'vitest';
 import {
   ExpiryPass,
@@ -50,6 +53,7 @@ test('partitions that lack a replica are cleaned in every round, and others in e
 test('a pass is logged only if it has replaced values', async () => {
   const { run, replica, log } = createPass();
   await run();
+  // A replica that does not serve replaces nothing, so the second pass must log nothing.
   replica.connected = false;
   await run();
   expect(log.lines).toEqual([expect.stringMatching(/^horizon.stalled: .* 2 expired values/)]);
@@ -61,5 +65,6 @@ test('a pass continues after an unreadable partition, but not after an abort', a
   await expect(run()).rejects.toThrow('unreadable');
   expect(replace).toHaveBeenCalledTimes(2);
   await expect(run(AbortSignal.abort())).rejects.toThrow('aborted');
+  // `run` resets the count. The aborted pass has stopped after its first partition.
   expect(replace).toHaveBeenCalledOnce();
 });

@@ -1,5 +1,9 @@
 // Finalizing an upgrade, with real nodes in virtual time. A release is imitated by the list of
 // features that a node knows.
+//
+// `cluster.via` wraps the peers of nodes that start later, `diskOf(id).restore()` empties a disk,
+// and `misroute(from, to, other)` makes a node reach a member of another cluster. An error is shown
+// as `CODE, outcome: message`, where the outcome `none` means that nothing has changed.
 
 import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
@@ -16,7 +20,8 @@ const SETTLED_MS = 10_000;
 
 async function clusterOf(...releases: (readonly string[])[]): Promise<ScriptedCluster> {
   const cluster = new ScriptedCluster(releases.length);
-  for (const [at, id] of cluster.ids.entries()) await cluster.start(id, false, releases[at]);
+  for (const [at, id] of cluster.ids.entries())
+    await cluster.start(id, /* trustFolder */ false, releases[at]);
   await cluster.advance(SETTLED_MS);
   return cluster;
 }
@@ -27,7 +32,7 @@ async function restart(
   knows = KNOWN_FEATURES,
 ): Promise<void> {
   await cluster.stop(id);
-  await cluster.start(id, false, knows);
+  await cluster.start(id, /* trustFolder */ false, knows);
   await cluster.advance(SETTLED_MS);
 }
 
@@ -38,7 +43,10 @@ async function upgraded(...ids: string[]): Promise<ScriptedCluster> {
   return cluster;
 }
 
-/** Finalizes through n1, and returns the features that became final, or the error. */
+/**
+ * Finalizes through n1, without the members that are declared `dead`. Returns the features that
+ * became final, one of which is itself named `finalize`, or the error.
+ */
 async function finalize(cluster: ScriptedCluster, ...dead: string[]): Promise<string[] | string> {
   let result: string[] | string | undefined;
   void cluster
@@ -67,8 +75,8 @@ function progressOf(cluster: ScriptedCluster): string {
 /** Stops the node, and returns its folder's format: 4 before finalization, and 5 after. */
 async function formatOf(cluster: ScriptedCluster, id: string): Promise<number | undefined> {
   await cluster.stop(id);
-  const sealed = cluster.diskOf(id).holds(FORMAT_KEY);
-  return sealed && unseal(FORMAT_KEY, sealed)?.readUIntBE(0, 6);
+  const stored = cluster.diskOf(id).holds(FORMAT_KEY);
+  return stored && unseal(FORMAT_KEY, stored)?.readUIntBE(0, 6);
 }
 
 describe('without an operator', () => {
@@ -87,7 +95,7 @@ describe('without an operator', () => {
     // One of them has waited for the missing node before it is trusted.
     await cluster.start(first);
     await cluster.stop(first);
-    for (const id of [first, second]) await cluster.start(id, true);
+    for (const id of [first, second]) await cluster.start(id, /* trustFolder */ true);
     await cluster.advance(SETTLED_MS);
     expect(progressOf(cluster).split(' ').sort()).toEqual(['down', 'final', 'final']);
     await cluster.start(late);
@@ -172,7 +180,9 @@ describe('finalizing', () => {
     expect(await finalize(cluster)).toContain('finalize');
     expect(await finalize(cluster)).toEqual([]);
     expect(await formatOf(cluster, 'n2')).toBe(5);
-    await expect(cluster.start('n2', false, EARLIER)).rejects.toThrow(/has been finalized/);
+    await expect(cluster.start('n2', /* trustFolder */ false, EARLIER)).rejects.toThrow(
+      /has been finalized/,
+    );
     await cluster.start('n2');
     expect(progressOf(cluster)).toBe('final final final');
   });
@@ -191,14 +201,15 @@ describe('finalizing', () => {
     const cluster = await upgraded('n2', 'n3');
     cluster.via = (_, link) => {
       const ask = link.callRpc.bind(link);
-      const stopAfterCheck: Peer['callRpc'] = async (kind, request, deadlineMs) => {
+      // n3 confirms that it knows the features, and is then cut off.
+      const cutAfterFirstStep: Peer['callRpc'] = async (kind, request, deadlineMs) => {
         const reply = await ask(kind, request, deadlineMs);
         if (kind === 'finalize' && link.nodeId === 'n3') {
           for (const id of ['n1', 'n2']) cluster.cut(id, 'n3');
         }
         return reply;
       };
-      return Object.assign(link, { callRpc: stopAfterCheck });
+      return Object.assign(link, { callRpc: cutAfterFirstStep });
     };
     await restart(cluster, 'n1');
     expect(await finalize(cluster)).toMatch(/^UNAVAILABLE, unknown: cannot finalize without n3/);
@@ -225,7 +236,7 @@ describe('finalizing', () => {
 
   test('does not reach another cluster through a wrong address', async () => {
     const cluster = await upgraded('n1', 'n2', 'n3');
-    const other = new ScriptedCluster(3, 3, cluster);
+    const other = new ScriptedCluster(3, /* replication */ 3, /* beside */ cluster);
     for (const id of other.ids) await other.start(id);
     await cluster.advance(SETTLED_MS);
     cluster.misroute('n1', 'n2', other);

@@ -1,5 +1,11 @@
 // Gossip among nodes that do nothing else, on a simulated network. Time is counted in gossip
 // rounds.
+//
+// `net.pass(n)` lets n rounds pass, and `roundsUntil(condition, limit)` throws after `limit`
+// rounds. `net.agrees` means that all running nodes have the same beliefs, and believe each other
+// alive. A host's `belief(id)` is its latest gossip about a member. Its `reportedStatuses` are what
+// it has told its requests to assume, and start empty. `net.statusesOf(id)` lists the distinct
+// statuses that running nodes have for a member.
 
 import { describe, expect, test } from 'vitest';
 import { computeSuspicionRounds, type GossipUpdate } from '../../../src/core/cluster/membership.js';
@@ -281,7 +287,7 @@ describe('what requests assume about a member', () => {
     });
   });
 
-  test('ignores an update that declares it dead while its connection still works', () => {
+  test('is only "suspect" if an update declares it dead while its connection still works', () => {
     const net = new GossipNet({ nodes: 3 });
     return runCluster(net, async (host) => {
       const told: GossipUpdate = { ...host('n1').belief('n2'), status: 'dead' };
@@ -324,6 +330,7 @@ test("a member's status is reported with its age", () => {
     host('n2').pause();
     await net.pass(10);
     expect(of('n2')?.status).toBe('dead');
+    // The age counts from the declaration of death, not from the pause 10 s ago.
     expect(of('n2')?.forMs).toBeLessThan(8_000);
   });
 });

@@ -1,4 +1,7 @@
 // Hinted handoff from a real replica, the holder, to a target in memory, n2.
+//
+// `recordOf(key, atMs)` builds a record with that time as its version. `hints.hinted` counts the
+// hints that are still to be delivered, and `target.hold` stores a record directly on the target.
 
 import { describe, expect, test } from 'vitest';
 import { toLatin1 } from '../../../src/core/bytes.js';
@@ -62,7 +65,7 @@ interface World extends TestReplica {
   readonly logged: readonly string[];
 }
 
-async function worldOn(opener: StoreOpener): Promise<World> {
+async function startHolder(opener: StoreOpener): Promise<World> {
   const time = createVirtualTime(START_WALL_MS);
   const { replica } = await openTestReplica(opener, {}, time);
   const target = new Target('n2', time);
@@ -83,7 +86,7 @@ async function worldOn(opener: StoreOpener): Promise<World> {
 }
 
 /** Stores `count` records on the holder, with hints that the target has missed them. */
-async function miss(world: World, count: number): Promise<string[]> {
+async function storeMissedWrites(world: World, count: number): Promise<string[]> {
   const { replica, time } = world;
   const keys = Array.from({ length: count }, (_, i) => `key ${i}`);
   for (const key of keys) {
@@ -119,9 +122,9 @@ async function countStoredHints({ time, replica }: World, opener: StoreOpener): 
 describe('a target that is back', () => {
   test('receives the current records, and no hints are left in memory or on disk', async () => {
     const opener = createMemoryStoreOpener();
-    const world = await worldOn(opener);
+    const world = await startHolder(opener);
     const { replica, target, time } = world;
-    const keys = await miss(world, 300);
+    const keys = await storeMissedWrites(world, 300);
     await applyOne(world, bytes('key 7'), recordOf(bytes('key 7'), 9));
     expect(target.arrived).toEqual([]);
 
@@ -130,15 +133,16 @@ describe('a target that is back', () => {
     expect([...target.records.keys()].sort()).toEqual([...keys].sort());
     expect(stampOf(target, 'key 7')).toBe(9);
     expect(replica.hints.status()).toEqual({ hinted: [], delivered: 300, dropped: 0 });
-    await miss(world, 3);
+    await storeMissedWrites(world, 3);
     await time.advance(POLL_MS);
+    // Only the catch-up after a reconnection is logged, and not these three later hints.
     expect(world.logged).toEqual(['n2 has received the 300 keys that it missed']);
     expect(await countStoredHints(world, opener)).toBe(0);
   });
 
   test('keeps a record that is newer', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
-    await miss(world, 1);
+    const world = await startHolder(createMemoryStoreOpener());
+    await storeMissedWrites(world, 1);
     const newer = recordOf(bytes('key 0'), 50);
     world.target.hold(newer, 'key 0');
     connect(world);
@@ -148,10 +152,10 @@ describe('a target that is back', () => {
   });
 
   test('receives a key again that it missed during a delivery', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, replica, time } = world;
     target.delayMs = () => 50;
-    await miss(world, 1);
+    await storeMissedWrites(world, 1);
     connect(world);
     await time.advance(20);
     expect(target.inFlight).toBe(1);
@@ -164,9 +168,9 @@ describe('a target that is back', () => {
   });
 
   test('also receives what it misses while it is connected', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     connect(world);
-    await miss(world, 3);
+    await storeMissedWrites(world, 3);
     await world.time.advance(POLL_MS);
     expect(world.target.records.size).toBe(3);
   });
@@ -175,9 +179,9 @@ describe('a target that is back', () => {
 describe('the hint holder', () => {
   test('delivers a hint again if it crashed before removing it, which changes nothing', async () => {
     const disk = createFaultyDisk();
-    const world = await worldOn(disk);
+    const world = await startHolder(disk);
     const { target, time } = world;
-    await miss(world, 2);
+    await storeMissedWrites(world, 2);
     // From now on, the holder's disk hangs. The target gets the records, but the hints stay on
     // disk.
     disk.commitGate = new Promise(() => {});
@@ -185,7 +189,7 @@ describe('the hint holder', () => {
     await time.advance(POLL_MS);
     expect(target.records.size).toBe(2);
 
-    const later = await worldOn(await copyOf(disk.store));
+    const later = await startHolder(await copyOf(disk.store));
     expect(later.replica.hints.hinted).toBe(2);
     const held = target.records.get('key 0') as Uint8Array;
     later.target.hold(held, 'key 0');
@@ -197,10 +201,10 @@ describe('the hint holder', () => {
 
   test('drops and counts hints for records that it does not have or cannot read', async () => {
     const disk = createFaultyDisk();
-    const world = await worldOn(disk);
+    const world = await startHolder(disk);
     const { replica, target, time } = world;
     replica.hints.mark('n2', bytes('absent'));
-    await miss(world, 3);
+    await storeMissedWrites(world, 3);
     disk.damagedKey = recordKey(bytes('key 1'));
     const batch = disk.store.batch();
     await batch.put(recordKey(bytes('key 2')), bytes('not a record')).commit({ sync: true });
@@ -211,7 +215,7 @@ describe('the hint holder', () => {
   });
 
   test('drops hints for a node that is not a member', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     world.replica.hints.mark('n9', bytes('key'));
     await world.time.advance(POLL_MS);
     expect(world.replica.hints.status()).toEqual({ hinted: [], delivered: 0, dropped: 1 });
@@ -219,9 +223,10 @@ describe('the hint holder', () => {
 
   test('keeps its hints while its disk fails, and delivers them afterwards', async () => {
     const disk = createFaultyDisk();
-    const world = await worldOn(disk);
+    const world = await startHolder(disk);
     const { replica, target, time } = world;
-    await miss(world, 20);
+    await storeMissedWrites(world, 20);
+    // The next commit fails, and so do three attempts to reopen the store.
     disk.failNextCommit = 'lost';
     disk.openFailures = 3;
     await applyOne(world, bytes('other'), recordOf(bytes('other'), 5));
@@ -243,9 +248,9 @@ describe('a target that refuses', () => {
     'STORE_FAILED',
     'PLACEMENT_CHANGED',
   ] as const)('for the temporary reason %s gets everything later', async (code) => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, replica, time } = world;
-    await miss(world, 100);
+    await storeMissedWrites(world, 100);
     target.refusal = () => ({ kind: 'refused', code, message: 'not now' });
     connect(world);
     await time.advance(4 * POLL_MS);
@@ -262,9 +267,9 @@ describe('a target that refuses', () => {
   });
 
   test('a record because of a horizon is not sent that record again', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, replica, time } = world;
-    await miss(world, 3);
+    await storeMissedWrites(world, 3);
     target.refusal = (key) =>
       key === 'key 1'
         ? { kind: 'refused', code: 'REFUSED', message: 'below the committed horizon' }
@@ -275,9 +280,10 @@ describe('a target that refuses', () => {
   });
 
   test('because its connection broke gets everything that was in flight later', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, replica, time } = world;
-    await miss(world, 50);
+    await storeMissedWrites(world, 50);
+    // Each call is lost before it reaches the target.
     target.fate = () => 'is lost before';
     connect(world);
     await time.advance(1);
@@ -294,10 +300,10 @@ describe('a target that refuses', () => {
 
 describe('the number of records in flight', () => {
   test('grows up to a bound if the target answers quickly', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, time, replica } = world;
     target.delayMs = () => 2;
-    await miss(world, 2_000);
+    await storeMissedWrites(world, 2_000);
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 1_000);
     expect(target.maxInFlight).toBeGreaterThan(100);
@@ -307,33 +313,34 @@ describe('the number of records in flight', () => {
   test.each([false, true])(
     'grows with the distance of the target (node busy: %s)',
     async (busy) => {
-      const world = await worldOn(createMemoryStoreOpener());
+      const world = await startHolder(createMemoryStoreOpener());
       const { target, time, replica } = world;
       target.delayMs = () => 120;
       world.busy = busy;
-      await miss(world, 10_000);
+      await storeMissedWrites(world, 10_000);
       connect(world);
+      // All hints must be delivered within twelve round trips.
       await time.until(() => replica.hints.hinted === 0, 12 * 120);
       expect(target.maxInFlight).toBeGreaterThan(2_000);
     },
   );
 
   test('stays at the minimum of 16 for a nearby target with a slow disk', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, time, replica } = world;
     Object.assign(target, { roundTripMs: 1, delayMs: () => 150 });
-    await miss(world, 200);
+    await storeMissedWrites(world, 200);
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 20_000);
     expect(target.maxInFlight).toBe(16);
   });
 
   test('stays at the minimum if the target becomes much slower than its first answer', async () => {
-    const world = await worldOn(createMemoryStoreOpener());
+    const world = await startHolder(createMemoryStoreOpener());
     const { target, time, replica } = world;
     let calls = 0;
     target.delayMs = () => (calls++ === 0 ? 2 : 300);
-    await miss(world, 200);
+    await storeMissedWrites(world, 200);
     connect(world);
     await time.until(() => replica.hints.hinted === 0, 20_000);
     // The quick answer has made room for one more.
@@ -342,15 +349,15 @@ describe('the number of records in flight', () => {
 
   test('is limited, and delivery pauses, while the node serves requests', async () => {
     const worlds = [
-      await worldOn(createMemoryStoreOpener()),
-      await worldOn(createMemoryStoreOpener()),
+      await startHolder(createMemoryStoreOpener()),
+      await startHolder(createMemoryStoreOpener()),
     ];
     const took: number[] = [];
     for (const [i, world] of worlds.entries()) {
       const { target, time, replica } = world;
       target.delayMs = () => 5;
       world.busy = i === 1;
-      await miss(world, 2_000);
+      await storeMissedWrites(world, 2_000);
       connect(world);
       const sinceMs = time.clock.monotonicMs();
       await time.until(() => replica.hints.hinted === 0, 10_000);
@@ -360,6 +367,7 @@ describe('the number of records in flight', () => {
     const [quietMs, busyMs] = took as [number, number];
     expect(busyMs).toBeGreaterThan(1.2 * quietMs);
     expect(busyMs).toBeLessThan(1_000);
+    // Half of the bound for an idle node.
     expect(worlds[1]?.target.maxInFlight).toBeLessThanOrEqual(256);
   });
 });

@@ -186,6 +186,8 @@ describe('a hint', () => {
     miss(1);
     holder.failure = { kind: 'refused', code: 'STORE_FAILED', message: '' };
     delivery.onConnected('n2');
+    // The read is under way. With a `problem`, its failure concerns the disk, and not this one
+    // record.
     holder.problem = 'the disk failed';
     await time.advance(2 * POLL_MS);
     expect([hints.hinted, holder.calls]).toEqual([1, 1]);
@@ -225,6 +227,8 @@ describe('a target', () => {
     const { time, peers, delivery, miss } = await startDelivery();
     miss(30);
     await time.advance(POLL_MS);
+    // The first 30 deliveries have widened the window. The target now answers so late that its
+    // `calls` are all still in flight.
     Object.assign(peers.target, { calls: 0, delayMs: () => 10 * POLL_MS });
     miss(30);
     if (hasReconnected) delivery.onConnected('n2');
@@ -234,12 +238,13 @@ describe('a target', () => {
 
   test('is logged as caught up once per reconnection, and only if it received a key', async () => {
     const { time, hints, delivery, logged, miss } = await startDelivery();
+    // The holder has no such record, so the first reconnection delivers nothing.
     hints.mark('n2', bytes('deleted'));
     delivery.onConnected('n2');
-    for (const isBack of [false, true, false]) {
+    for (const hasReconnected of [false, true, false]) {
       await time.advance(POLL_MS);
       miss(2);
-      if (isBack) delivery.onConnected('n2');
+      if (hasReconnected) delivery.onConnected('n2');
     }
     await time.advance(POLL_MS);
     expect(logged).toEqual(['n2 has received the 2 keys that it missed']);
@@ -247,8 +252,8 @@ describe('a target', () => {
 });
 
 /**
- * Returns a coordinator's queue of hints for another holder, whose requests take 50 ms. `keep` adds
- * a hint with a key of the given size.
+ * Returns a coordinator's queue of hints for another holder, whose requests take 50 ms. `queueHint`
+ * adds a hint with a key of the given size.
  */
 function createHintHolders() {
   const time = createVirtualTime();
@@ -261,16 +266,16 @@ function createHintHolders() {
   };
   const peerOf = () => ({ callRpc: ask }) as unknown as Peer;
   const holders = new HintHolders({ clock: time.clock, timers: time.timers, peerOf });
-  const keep = (size = 1): void => holders.keepHint('n1', 'n2', new Uint8Array(size));
-  return { time, holders, asked, keep };
+  const queueHint = (size = 1): void => holders.keepHint('n1', 'n2', new Uint8Array(size));
+  return { time, holders, asked, queueHint };
 }
 
 describe('hints for another holder', () => {
   test('are sent in batches, with one request in flight at a time', async () => {
-    const { time, asked, keep } = createHintHolders();
+    const { time, asked, queueHint } = createHintHolders();
     // A batch waits 10 ms for more hints. The second and third hint wait for the first request.
     for (const pauseMs of [20, 20, 160, 100]) {
-      keep();
+      queueHint();
       await time.advance(pauseMs);
     }
     const sent = ['10 ms: 1', '60 ms: 2', '210 ms: 1'];
@@ -278,26 +283,28 @@ describe('hints for another holder', () => {
   });
 
   test('are sent in requests of at most 1 MiB', async () => {
-    const { time, asked, keep } = createHintHolders();
-    for (const size of [512 * 1024, 512 * 1024, 1]) keep(size);
+    const { time, asked, queueHint } = createHintHolders();
+    for (const size of [512 * 1024, 512 * 1024, 1]) queueHint(size);
     await time.advance(100);
     expect(asked).toEqual(['10 ms: 2 keys, for 5000 ms', '60 ms: 1 keys, for 5000 ms']);
   });
 
   test('no longer count toward the limit of 10,000 once they are sent', async () => {
-    const { time, holders, keep } = createHintHolders();
-    keep();
+    const { time, holders, queueHint } = createHintHolders();
+    queueHint();
     await time.advance(100);
-    for (let i = 0; i <= 10_000; i++) keep();
+    // One more than the limit.
+    for (let i = 0; i <= 10_000; i++) queueHint();
     expect(holders.dropped).toBe(1);
   });
 
   test('are not sent after a stop', async () => {
-    const { time, holders, asked, keep } = createHintHolders();
-    keep();
+    const { time, holders, asked, queueHint } = createHintHolders();
+    queueHint();
     holders.stop();
-    keep();
+    queueHint();
     await time.advance(100);
+    // Only the hint that came after the stop counts as dropped.
     expect([asked, holders.dropped]).toEqual([[], 1]);
   });
 });

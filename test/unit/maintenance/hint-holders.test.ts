@@ -1,3 +1,6 @@
+// A coordinator that is no replica of a key cannot deliver its hints. `keepHint(holder, target,
+// key)` passes the hint to a replica, here n1, that will deliver the key to the target, n2 or n3.
+
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
@@ -14,7 +17,7 @@ const UNREACHABLE: ReplicaFailure = {
   message: 'not connected',
 };
 
-async function world() {
+async function createFixture() {
   const { replica, time } = await openTestReplica(createMemoryStoreOpener());
   replica.registerHandler(
     'store-hints',
@@ -50,7 +53,7 @@ async function world() {
 
 describe('a coordinator that does not store a key', () => {
   test('asks a replica of the key to keep the hints, in batches', async () => {
-    const { replica, time, holders, asked } = await world();
+    const { replica, time, holders, asked } = await createFixture();
     for (let i = 0; i < 1_000; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
     holders.keepHint('n1', 'n3', bytes('other'));
     await time.advance(100);
@@ -58,12 +61,13 @@ describe('a coordinator that does not store a key', () => {
       { nodeId: 'n2', keys: 1_000 },
       { nodeId: 'n3', keys: 1 },
     ]);
+    // One request for each target.
     expect(asked()).toBe(2);
     expect(holders.dropped).toBe(0);
   });
 
   test('counts the hints that it could not hand over', async () => {
-    const { time, holders, disconnect } = await world();
+    const { time, holders, disconnect } = await createFixture();
     disconnect();
     holders.keepHint('n1', 'n2', bytes('a'));
     holders.keepHint('stranger', 'n2', bytes('b'));
@@ -72,7 +76,7 @@ describe('a coordinator that does not store a key', () => {
   });
 
   test('queues at most 10,000 hints, and counts the rest as dropped', async () => {
-    const { replica, time, holders } = await world();
+    const { replica, time, holders } = await createFixture();
     for (let i = 0; i < 10_005; i++) holders.keepHint('n1', 'n2', bytes(`key ${i}`));
     await time.advance(1_000);
     expect(replica.hints.hinted).toBe(10_000);
@@ -82,13 +86,14 @@ describe('a coordinator that does not store a key', () => {
 
 describe('a replica that is asked to keep hints', () => {
   test('refuses unknown targets and invalid keys', async () => {
-    const { replica } = await world();
+    const { replica } = await createFixture();
     const ask = (target: string, key: Uint8Array) =>
       replica.callRpc(
         'store-hints',
         { target, keys: [bytes('good'), key] },
         Number.POSITIVE_INFINITY,
       );
+    // The holder itself, a non-member, an empty key, and a key that is one byte too long.
     for (const [target, key] of [
       ['n1', bytes('a')],
       ['n9', bytes('a')],

@@ -1,5 +1,8 @@
 // Tombstone GC with three real replicas, in rounds that n1 leads. A round's report counts the
 // partitions that it `voted` on, and those whose horizon it `moved`.
+//
+// Its `obstacles` say why horizons wait. A vote has the replicas promise a horizon, compares them
+// (`digests`), and then has them seal and commit it. `put(key, atMs)` describes a record.
 
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -99,7 +102,7 @@ async function createCluster(
   return cluster;
 }
 
-const all = (held: readonly Held[]) => NODES.map(() => held);
+const onAllReplicas = (held: readonly Held[]) => NODES.map(() => held);
 
 /** The committed horizon of KEY on each replica; 0 if there is none. */
 function committed({ three }: Cluster): readonly number[] {
@@ -120,7 +123,7 @@ describe('a horizon round', () => {
   test('drops tombstones that are old enough on every replica, and no others', async () => {
     const old = [deleted('a', 1), deleted('b', 2), put('c', 3)];
     const young = [deleted('d', LATER_MS - 1_000)];
-    const cluster = await createCluster(all([...old, ...young]));
+    const cluster = await createCluster(onAllReplicas([...old, ...young]));
     expect(await cluster.run()).toMatchObject({ voted: 2, moved: 2, obstacles: [] });
     expect(cluster.records()).toEqual([2, 2, 2]);
     for (const node of NODES.keys()) {
@@ -145,32 +148,32 @@ describe('a horizon round', () => {
   });
 
   test('moves no horizon while a replica cannot be reached', async () => {
-    const cluster = await createCluster(all([deleted(KEY, 1)]));
-    const [, far] = cluster.peers;
-    far.connected = false;
+    const cluster = await createCluster(onAllReplicas([deleted(KEY, 1)]));
+    const [, toN3] = cluster.peers;
+    toN3.connected = false;
     expect(await cluster.run()).toMatchObject({ voted: 0 });
-    far.connected = true;
+    toN3.connected = true;
     for (const kind of ['promise-horizon', 'digests', 'seal-horizon'] as const) {
-      far.failing = failOn(kind);
+      toN3.failing = failOn(kind);
       expect(await cluster.run()).toMatchObject({ voted: 1, moved: 0 });
       expect(cluster.records()).toEqual([1, 1, 1]);
       expect(committed(cluster)).toEqual([0, 0, 0]);
     }
-    far.failing = () => undefined;
+    toN3.failing = () => undefined;
     expect(await cluster.run()).toMatchObject({ voted: 1, moved: 1 });
     expect(cluster.records()).toEqual([0, 0, 0]);
   });
 
   test('finishes an earlier vote', async () => {
-    const cluster = await createCluster(all([deleted(KEY, 1)]));
-    const [, far] = cluster.peers;
-    far.failing = failOn('commit-horizon');
+    const cluster = await createCluster(onAllReplicas([deleted(KEY, 1)]));
+    const [, toN3] = cluster.peers;
+    toN3.failing = failOn('commit-horizon');
     expect(await cluster.run()).toMatchObject({ voted: 1, moved: 0 });
     expect(cluster.records()).toEqual([0, 0, 1]);
     // The key can still be read, and nothing is copied back.
     const result = await cluster.three.exchange(0, cluster.three.far(2));
     expect(result.differences).toEqual([]);
-    far.failing = () => undefined;
+    toN3.failing = () => undefined;
     expect(await cluster.run()).toMatchObject({ voted: 1, moved: 1 });
     expect(cluster.records()).toEqual([0, 0, 0]);
     expect(new Set(committed(cluster)).size).toBe(1);
@@ -178,10 +181,10 @@ describe('a horizon round', () => {
   });
 
   test('does not commit a horizon if a copy arrived after the comparison', async () => {
-    const cluster = await createCluster(all([deleted(KEY, 1)]));
-    const [near] = cluster.peers;
+    const cluster = await createCluster(onAllReplicas([deleted(KEY, 1)]));
+    const [toN2] = cluster.peers;
     let late: Promise<void> | undefined;
-    near.alterReply = (kind, _, reply) => {
+    toN2.alterReply = (kind, _, reply) => {
       // The last comparison with this replica has been sent.
       if (kind === 'digests') late ??= cluster.three.hold(1, [deleted(KEY, 2)]);
       return reply;
@@ -197,8 +200,9 @@ describe('a horizon round', () => {
   test.each([1, 2])(
     'is run by a later replica after a delay if the %i before it in the preference list run none',
     async (before) => {
+      // n1, whose index is 0, comes after `before` others. It waits ten rounds for each of them.
       const order = [1, 2].toSpliced(before, 0, 0);
-      const cluster = await createCluster(all([deleted(KEY, 1)]), placementOf(order));
+      const cluster = await createCluster(onAllReplicas([deleted(KEY, 1)]), placementOf(order));
       expect(await cluster.run()).toMatchObject({ voted: 0 });
       await cluster.three.time.advance(before * 9 * SELDOM_MS);
       expect(cluster.records()).toEqual([1, 1, 1]);
@@ -208,7 +212,7 @@ describe('a horizon round', () => {
   );
 
   test('is not run by a node whose clock is wrong', async () => {
-    const cluster = await createCluster(all([deleted(KEY, 1)]));
+    const cluster = await createCluster(onAllReplicas([deleted(KEY, 1)]));
     cluster.quarantined = true;
     expect(await cluster.run()).toMatchObject({ voted: 0 });
     expect(cluster.records()).toEqual([1, 1, 1]);
@@ -218,10 +222,11 @@ describe('a horizon round', () => {
 test.each(['horizons', 'promise-horizon', 'digests', 'seal-horizon'] as const)(
   'a failed "%s" request is reported as the reason why a horizon waits',
   async (kind) => {
-    const cluster = await createCluster(all([deleted(KEY, 0)]));
+    const cluster = await createCluster(onAllReplicas([deleted(KEY, 0)]));
     cluster.peers[0].failing = failOn(kind);
     expect(await cluster.run()).toEqual({
       voted: 1,
+      // `horizons` only asks for unfinished votes, so a new vote succeeds without it.
       moved: kind === 'horizons' ? 1 : 0,
       obstacles: [expect.stringContaining('n2: ')],
     });
@@ -229,7 +234,7 @@ test.each(['horizons', 'promise-horizon', 'digests', 'seal-horizon'] as const)(
 );
 
 test('a lasting problem is logged once, and an idle round never', async () => {
-  const cluster = await createCluster(all([deleted(KEY, 0)]));
+  const cluster = await createCluster(onAllReplicas([deleted(KEY, 0)]));
   for (const isFailing of [true, true, false, false]) {
     cluster.peers[0].failing = isFailing ? failOn('promise-horizon') : () => undefined;
     await cluster.run();
@@ -242,6 +247,7 @@ test('a lasting problem is logged once, and an idle round never', async () => {
 
 test('a round gives up after three comparisons that find differences', async () => {
   const cluster = await createCluster([[deleted(KEY, 0)]]);
+  // n2 confirms copies without storing them, so it stays different.
   cluster.peers[0].dropsApplies = true;
   expect(await cluster.run()).toMatchObject({
     moved: 0,
@@ -251,7 +257,7 @@ test('a round gives up after three comparisons that find differences', async () 
 });
 
 test('a busy replica is asked twenty times, with pauses, and the other replicas are not compared', async () => {
-  const cluster = await createCluster(all([deleted(KEY, 0)]));
+  const cluster = await createCluster(onAllReplicas([deleted(KEY, 0)]));
   const askedMs: number[] = [];
   cluster.peers[0].alterReply = (kind, _, reply) => {
     if (kind === 'digests') askedMs.push(cluster.three.time.clock.monotonicMs());
@@ -259,6 +265,7 @@ test('a busy replica is asked twenty times, with pauses, and the other replicas 
   };
   expect((await cluster.run()).moved).toBe(0);
   expect(askedMs).toHaveLength(20);
+  // The 19 pauses together take about one and a half anti-entropy intervals.
   expect((Math.max(...askedMs) - Math.min(...askedMs)) / DEFAULT_TIMING.antiEntropyMs).toBeCloseTo(
     1.5,
     0,

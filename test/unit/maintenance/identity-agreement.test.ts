@@ -1,5 +1,8 @@
 // The cluster identity, with real nodes in virtual time. `misroute(from, to, cluster)` makes the
 // node `from` reach the member `to` of the given cluster instead of its own.
+//
+// A cluster that is created `beside` another shares its network, name and node ids.
+// `diskOf(id).restore()` empties a disk, and `held` reads a key from one node alone.
 
 import { describe, expect, test } from 'vitest';
 import { CLUSTER_KEY } from '../../../src/replica/store/meta.js';
@@ -91,6 +94,7 @@ describe('the members of a cluster', () => {
     const warned: string[] = [];
     const onWarning = ({ message }: Error): void => void warned.push(message);
     process.on('warning', onWarning);
+    // Node.js warns once an event has more than ten listeners.
     await startCluster(16);
     await new Promise(setImmediate);
     process.off('warning', onWarning);
@@ -113,7 +117,7 @@ describe('the members of a cluster', () => {
     await cluster.stop('n2');
     await cluster.stop('n3');
     cluster.diskOf('n3').restore();
-    await cluster.start('n3', true);
+    await cluster.start('n3', /* trustFolder */ true);
     await cluster.advance(3 * SECOND);
     expect(identityOf(cluster, 'n3')).toBe(identity);
     expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
@@ -177,7 +181,7 @@ describe('two clusters of the same name and ids', () => {
 
   test('stay separate if both start for the first time with mixed-up addresses', async () => {
     const a = new ScriptedCluster(3);
-    const b = new ScriptedCluster(3, 3, a);
+    const b = new ScriptedCluster(3, /* replication */ 3, /* beside */ a);
     b.misroute('n3', 'n2', a);
     for (const id of ['n1', 'n2']) await a.start(id);
     for (const id of b.ids) await b.start(id);
@@ -216,7 +220,7 @@ describe('a second process with the name of a member', () => {
     const cluster = await startCluster(3);
     const incarnation = Buffer.from(cluster.node('n1').replica.incarnation).toString('hex');
     // A second n1 with an empty disk, and the right addresses of the others.
-    const twin = new ScriptedCluster(3, 3, cluster);
+    const twin = new ScriptedCluster(3, /* replication */ 3, /* beside */ cluster);
     for (const id of ['n2', 'n3']) twin.misroute('n1', id, cluster);
     await twin.start('n1');
     await cluster.advance(MINUTE);

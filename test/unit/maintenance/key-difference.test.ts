@@ -1,3 +1,6 @@
+// `findKeyDifferences` compares the key lists of two replicas, `own` and `theirs`. A difference
+// `wouldBeRejected` if the side that needs the record would refuse it because of its horizon.
+
 import { describe, expect, test } from 'vitest';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import {
@@ -10,7 +13,7 @@ const KEY = bytes('k');
 const value = (atMs: number) => recordAt('k', '', atMs);
 const tombstone = (atMs: number) => recordAt('k', '', atMs, { tombstone: true });
 
-/** Returns the key list of a replica with this horizon. */
+/** Returns the key list of a replica with this horizon, and with no record or one for KEY. */
 function list(horizonMs: number, ...headers: Uint8Array[]): ListedKeys {
   const committed = encodeVersion(versionAt(horizonMs));
   return { keys: headers.map(() => KEY), headers, corrupt: [], committed };
@@ -19,8 +22,8 @@ function list(horizonMs: number, ...headers: Uint8Array[]): ListedKeys {
 describe.each(['own', 'theirs'] as const)('with the newer record on the side "%s"', (winner) => {
   const compare = (newer: ListedKeys, older: ListedKeys) =>
     winner === 'own'
-      ? findKeyDifferences(newer, older, false)
-      : findKeyDifferences(older, newer, false);
+      ? findKeyDifferences(newer, older, /* keyGroups */ false)
+      : findKeyDifferences(older, newer, /* keyGroups */ false);
 
   test.each([
     ['a live value below the horizon that the other side lacks', value(5), []],

@@ -45,7 +45,7 @@ test('a loop never does its work twice at once, even if it takes longer than the
   expect(begun).toEqual([100, 450, 800]);
 });
 
-test('a loop continues after a failure, and logs each reason once', async () => {
+test('a loop continues after a failure, and logs a reason again only after another reason or a success', async () => {
   const reasons = ['disk full', 'disk full', 'disk gone', undefined, 'disk gone'];
   const { time, loop, begun, warned } = loopOf(async () => {
     const reason = reasons.shift();
@@ -69,6 +69,7 @@ test('the pause of a loop can be restarted, but only during a pause', async () =
   loop.restartPause();
   await time.advance(110);
   expect(begun).toEqual([110]);
+  // The work is running, so this has no effect. It ends at 160 ms, and a normal pause follows.
   loop.restartPause();
   await time.advance(200);
   expect(begun).toEqual([110, 260]);
@@ -84,6 +85,7 @@ test.each([
     loop.start();
     await time.advance(EVERY_MS);
     await loop.stop();
+    // No timer is left.
     expect(time.waiting).toBe(0);
     loop.restartPause();
     await time.advance(1_000);
@@ -91,7 +93,7 @@ test.each([
   },
 );
 
-test('stop waits until the work no longer uses the disk', async () => {
+test('stop waits until the work has ended, even if the work ignores its signal', async () => {
   const { time, timers, loop } = loopOf(() => sleep(timers, 50));
   loop.start();
   await time.advance(EVERY_MS);

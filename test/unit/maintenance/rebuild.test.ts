@@ -1,5 +1,10 @@
 // Rebuilding the first of three real replicas, which has lost its data, from the other two.
 // Versions and ballots are given in milliseconds from the start.
+//
+// A rebuild copies its source's records in bulk, and then compares hash trees to find later writes.
+// `three.hold` stores records on one replica only, and `three.far` reaches one over a network. A
+// record's `source` says how it arrives: as a new `write`, a Paxos `accept`, or a `copy` from a
+// replica.
 
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -32,6 +37,8 @@ import { wrapPeer } from '../../sim/defects/wrap.js';
 import { ALL_PARTITIONS, put, ThreeReplicas } from './three-replicas.js';
 
 const KEY = 'k';
+/** On a busy node, a throttled rebuild pauses this many times as long as it works. */
+const PAUSE_RATIO = 6;
 const PARTITION = partitionOf(hashKey(bytes(KEY), false));
 
 /**
@@ -90,7 +97,7 @@ describe('a rebuild', () => {
           sleep(timers, call[0] === 'keys' ? 20 : 0).then(() => far.callRpc(...call)),
       });
       const beganMs = clock.monotonicMs();
-      const resumed = rebuildOf(three, new Pacer(clock, timers, () => isBusy, 6));
+      const resumed = rebuildOf(three, new Pacer(clock, timers, () => isBusy, PAUSE_RATIO));
       expect(await three.finish(resumed.copyFrom(slow, ALL_PARTITIONS))).toBeUndefined();
       tookMs.push(clock.monotonicMs() - beganMs);
     }
@@ -106,24 +113,28 @@ describe('a rebuild', () => {
     );
     const { clock, timers } = three.time;
     const far = three.far(1);
-    let leastMs = Infinity;
+    let shortestTimeoutMs = Infinity;
     const written = wrapPeer(far, {
       // The page was read before all these writes.
       scan: () => sleep(timers, 20).then(() => ({ kind: 'page', entries: [], corrupt: [] })),
       // The end of throttling must not cut a request short, because its failure would end the whole
       // pass.
       async callRpc(kind, request, deadlineMs) {
-        leastMs = Math.min(leastMs, deadlineMs - clock.monotonicMs());
+        shortestTimeoutMs = Math.min(shortestTimeoutMs, deadlineMs - clock.monotonicMs());
         await sleep(timers, 20);
         return far.callRpc(kind, request, deadlineMs);
       },
     });
     const beganMs = clock.monotonicMs();
-    const copy = rebuildOf(three, new Pacer(clock, timers, () => true, 6), emptyPartitionSet());
+    const copy = rebuildOf(
+      three,
+      new Pacer(clock, timers, () => true, PAUSE_RATIO),
+      emptyPartitionSet(),
+    );
     expect(await three.finish(copy.copyFrom(written, ALL_PARTITIONS))).toBeUndefined();
     expect(three.of(0).trees.totals().records).toBe(50);
     expect(clock.monotonicMs() - beganMs).toBeLessThan(1_000);
-    expect(leastMs).toBeGreaterThan(1_000);
+    expect(shortestTimeoutMs).toBeGreaterThan(1_000);
   });
 
   test('adopts the horizon of its source, in case the source drops a tombstone in the meantime', async () => {
@@ -140,7 +151,7 @@ describe('a rebuild', () => {
     const self = three.of(0);
     const far = three.far(1);
     let isCommitted = false;
-    const busy = wrapPeer(far, {
+    const committing = wrapPeer(far, {
       // The replica sealed the horizon before it lost its data, so the vote continues without it.
       async scan(scan, deadlineMs) {
         if (!isCommitted) {
@@ -155,7 +166,7 @@ describe('a rebuild', () => {
         return source.scan(scan, deadlineMs);
       },
     });
-    await rebuild(three, [busy]);
+    await rebuild(three, [committing]);
     expect(isCommitted).toBe(true);
 
     // A copy of the deleted record, sent before the delete.
@@ -206,7 +217,7 @@ describe('a rebuild', () => {
     await rebuild(three, [promiser.replica, holder.replica]);
     expect([...(await three.contents(0)).keys()]).toEqual([KEY]);
 
-    const abstains = async (node: TestReplica): Promise<void> => {
+    const expectRefusals = async (node: TestReplica): Promise<void> => {
       const refusal = { kind: 'refused', promised: ballot };
       for (const part of ['header', 'record'] as const) {
         expect(await readOne(node, bytes(KEY), part)).toMatchObject(refusal);
@@ -215,10 +226,10 @@ describe('a rebuild', () => {
         expect(await applyOne(node, bytes(KEY), low, { source })).toMatchObject(refusal);
       }
     };
-    await abstains(emptied);
+    await expectRefusals(emptied);
     await closeReplica(emptied);
     const restarted = await openTestReplica(disk, { identity: IDENTITY }, three.time);
-    await abstains(restarted);
+    await expectRefusals(restarted);
 
     // The round continues, and its record is chosen without the copy.
     const high = recordOf(bytes(KEY), 20);
@@ -227,6 +238,7 @@ describe('a rebuild', () => {
       expect(applied).toEqual({ kind: 'applied' });
     }
     expect(await readOne(restarted, bytes(KEY))).toMatchObject({ kind: 'found' });
+    // `kept` means that the replica keeps its newer record. It no longer refuses the write.
     expect(await applyOne(restarted, bytes(KEY), low)).toMatchObject({ kind: 'kept' });
     await closeReplica(restarted);
     const again = await openTestReplica(disk, { identity: IDENTITY }, three.time);
@@ -237,15 +249,15 @@ describe('a rebuild', () => {
     'puts a copied record in doubt if a ballot lease would refuse it, with the lease copied %s the record',
     async (when) => {
       const three = await ThreeReplicas.open();
-      const [emptied, lessor, holder] = nodesOf(three);
-      // The writer's last record, which `lessor` and `emptied` had accepted. Its ballot lease
+      const [emptied, leaseKeeper, holder] = nodesOf(three);
+      // The writer's last record, which `leaseKeeper` and `emptied` had accepted. Its ballot lease
       // spares the writer's next ballots their prepare.
-      const leased = proposalOf(bytes(KEY), 1, true);
+      const leased = proposalOf(bytes(KEY), 1, /* leased */ true);
       const low = recordOf(bytes(KEY), 10);
-      await applyOne(lessor, bytes(KEY), leased, { source: 'accept' });
+      await applyOne(leaseKeeper, bytes(KEY), leased, { source: 'accept' });
       await applyOne(holder, bytes(KEY), low);
 
-      const sources = [lessor.replica, holder.replica];
+      const sources = [leaseKeeper.replica, holder.replica];
       await rebuild(three, when === 'before' ? sources : sources.reverse());
       const refusal = { kind: 'refused', promised: expect.any(Uint8Array) as Uint8Array };
       expect(await readOne(emptied, bytes(KEY))).toMatchObject(refusal);
@@ -254,7 +266,7 @@ describe('a rebuild', () => {
 
       // The other two choose the next ballot of the lease, and any higher ballot will find it.
       const next = proposalOf(bytes(KEY), 20);
-      for (const node of [lessor, holder]) {
+      for (const node of [leaseKeeper, holder]) {
         const applied = await applyOne(node, bytes(KEY), next, { source: 'accept' });
         expect(applied).toEqual({ kind: 'applied' });
       }
@@ -273,6 +285,7 @@ describe('a rebuild', () => {
     await three.hold(0, [put('other')]);
     const held = { key: bytes(KEY), ballot: ballotAt(20) };
     await applyOne(doubting, held.key, recordOf(held.key, 10));
+    // Adopting a promise above its record puts that record in doubt.
     await three.finish(doubting.replica.promiseTransfer.adopt([held]));
     await rebuild(three, [other.replica, doubting.replica]);
     expect([...(await three.contents(0)).keys()]).toContain(KEY);

@@ -1,3 +1,7 @@
+// A `SpaceReclaimer` checks at intervals whether to compact the store. It watches two counts: the
+// records that tombstone GC has `dropped`, and `releasedBytes`, the size of deleted values. A disk
+// that is full may still have the store's own reserve of space. Without it, `admit` returns false.
+
 import { expect, test } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { SpaceReclaimer } from '../../../src/maintenance/tombstones/space-reclaimer.js';
@@ -49,6 +53,7 @@ test('the store is compacted once, after the last tombstones are dropped, with p
   await time.advance(60_000);
   expect(begun.map(({ part }) => part)).toEqual([0, 1, 2]);
   const [first, second] = begun;
+  // A part takes one second, and the pause after it three times as long.
   expect((second?.atMs ?? 0) - (first?.atMs ?? 0)).toBeGreaterThanOrEqual(4_000);
   await reclaim.stop();
 });
@@ -125,6 +130,7 @@ test('bytes that are released during a compaction count for the next one', async
   await time.until(() => begun.length > 0, 60_000);
   replica.releasedBytes += 100;
   await time.advance(60_000);
+  // Part 0 runs twice, because a compaction for released bytes first flushes LevelDB's memory.
   expect([replica.releasedBytes, begun.map(({ part }) => part)]).toEqual([100, [0, 0, 1, 2]]);
   await reclaim.stop();
 });

@@ -1,5 +1,8 @@
 // Repairing a damaged record on n1 from other real replicas. Versions, ballots and horizons are
 // given in milliseconds from the start.
+//
+// `found(atMs, horizonMs)` and `absent(horizonMs)` are a replica's responses to a read. The status
+// counts repaired records as `mended`. A replica refuses reads of a record that is in doubt.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -69,6 +72,7 @@ function absent(horizonMs?: number): ReadResponse {
 
 function damagedCopy(record: Uint8Array): Buffer {
   const damaged = Buffer.from(record);
+  // Byte 30 lies behind the header of 25 bytes, so the version stays readable.
   damaged.writeUInt8(damaged.readUInt8(30) ^ 1, 30);
   return damaged;
 }
@@ -102,6 +106,7 @@ describe('the replacement for a damaged record', () => {
   test("is nothing if another replica's horizon shows that the record was deleted", () => {
     expect(chooseReplacement([found(4), absent(5)])).toBeUndefined();
     expect(chooseReplacement([found(4, 3), absent(5)])).toBeUndefined();
+    // A record stays if its own replica has that horizon too, or if it is above the horizon.
     expect(chooseReplacement([found(4, 5), absent(5)])).toEqual(recordOf(KEY, 4));
     expect(chooseReplacement([found(6), absent(5)])).toEqual(recordOf(KEY, 6));
     expect(chooseReplacement([found(4), found(3, 5)])).toEqual(recordOf(KEY, 4));
@@ -117,6 +122,7 @@ describe('a damaged record', () => {
   interface Choices {
     /** One letter for each replica, which names its zone. */
     readonly zones?: string;
+    /** How long a request from before the node's start may still be running. */
     readonly longestRequestMs?: number;
   }
 
@@ -222,6 +228,7 @@ describe('a damaged record', () => {
     expect(await isReportedCorrupt()).toBe(true);
     for (const peer of peers.values()) peer.silent = true;
     await time.until(() => [...peers.values()].every(({ asked }) => asked.length > 0), 1_000);
+    // Virtual time stands still, so this would hang if it waited for a timeout.
     await repair.stop();
   });
 
@@ -258,6 +265,7 @@ describe('a damaged record', () => {
       await time.runReady();
       await damage(recordOf(KEY, 3));
       await readOne(node, KEY, 'record', { deadlineMs: soonMs });
+      // Until just before `deadlineMs`.
       await time.advance(4_900);
       // This replica had the record, so together with n2 it forms a majority. A waiting coordinator
       // may count both.
@@ -294,7 +302,7 @@ describe('a damaged record', () => {
     const scan = node.replica.scan(scanOf(), Infinity);
     await time.runReady();
     expect(await scan).toMatchObject({ entries: [], corrupt: [Uint8Array.from(KEY)] });
-    await time.advance(61_300);
+    await time.advance(60_000 + REPAIR_MS);
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
     expect(await onDisk()).toEqual(recordOf(KEY, 3));
   });
@@ -337,6 +345,7 @@ describe('a damaged record', () => {
   ])('%s', async (_, { survivor, expected }) => {
     const { time, disk, node, onDisk, isReportedCorrupt } = await open();
     await applyOne(node, KEY, recordOf(KEY, survivor));
+    // After a bad block, a placeholder marks the record as lost, and holds the copy that survived.
     const placeholder = encodePlaceholder(recordOf(KEY, survivor));
     await disk.store.batch().put(recordKey(KEY), placeholder).commit({ sync: true });
     expect(await isReportedCorrupt()).toBe(true);
@@ -428,7 +437,7 @@ describe('a damaged record', () => {
 
   test("is in doubt if another replica's ballot lease would refuse its replacement", async () => {
     const { time, node, others, damage, scrub } = await open();
-    const leased = proposalOf(KEY, 5, true);
+    const leased = proposalOf(KEY, 5, /* leased */ true);
     for (const one of [node, others[1]]) await applyOne(one, KEY, leased, { source: 'accept' });
     await applyOne(others[0], KEY, recordOf(KEY, 6));
     await damage(leased);
@@ -473,12 +482,12 @@ test('records that cannot be repaired yet do not hold up others', async () => {
     expect(await readOne(node, key)).toMatchObject({ code: 'RECORD_CORRUPT' });
   }
   await applyOne(third, keySharedWithN3, recordOf(keySharedWithN3, 1));
-  const way = new FarPeer(third.replica, time);
+  const toN3 = new FarPeer(third.replica, time);
   const { clock, timers } = time;
   new RecordRepair({
     replica,
     placement: () => placement,
-    peerOf: (id) => (id === 'n3' ? way : undefined),
+    peerOf: (id) => (id === 'n3' ? toN3 : undefined),
     clock,
     timers,
     log: silentLog,

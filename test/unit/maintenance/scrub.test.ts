@@ -1,3 +1,5 @@
+// `treesDiffered` counts the times that the scrub found a hash tree that did not match the disk.
+
 import { expect, test, vi } from 'vitest';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
@@ -32,7 +34,7 @@ test('the scrub skips a partition that cannot be read, and tries it again later'
   expect((await node.replica.status()).scrubPasses).toBeGreaterThan(510 / 256);
 });
 
-test('the scrub checks every share of the files within a day', async () => {
+test('the scrub checks each of 256 shares of the files within a day', async () => {
   const { replica, time } = await openTestReplica(createFaultyDisk());
   const checkFiles = vi.spyOn(replica, 'checkFiles');
   const options = { replica, timers: time.timers, random: seededRandom(3), log: silentLog };
@@ -53,6 +55,7 @@ test('the scrub loads the key index again if loading it had failed', async () =>
   disk.indexLoadGate = Promise.reject(new StoreError('failed', 'Input/output error'));
   const node = await openTestReplica(disk);
   await node.time.runReady();
+  // `filterComplete` tells whether the key index has been loaded.
   expect(await node.replica.status()).toMatchObject({ treesReady: true, filterComplete: false });
   disk.indexLoadGate = undefined;
   const { timers } = node.time;
@@ -68,6 +71,8 @@ test('the scrub ignores a replica that is being rebuilt', async () => {
   await applyOne(before, KEY, recordOf(KEY, 1));
   await disk.store.batch().del(segmentEntryKey(KEY_HASH, KEY)).commit({ sync: true });
   await closeReplica(before);
+  // The missing index entry is a difference. Without `trustFolder`, the replica does not serve, so
+  // the scrub must not find it.
   for (const [trustFolder, differed] of [
     [false, 0],
     [true, 1],

@@ -1,4 +1,9 @@
 // `kvctl verify` on three real replicas, which are given by index, 0 to 2.
+//
+// `three.hold` stores records on one replica only, and `put(key, atMs)` describes one. `far` has
+// the network peer for each node, and n9 stands for a node without replicas. Verify compares hash
+// trees, and a second later reads the differing keys (`candidates`) again, to rule out writes in
+// progress.
 
 import { expect, test } from 'vitest';
 import { digestBytes, GROUPS, SEGMENTS_PER_GROUP } from '../../../src/core/hash-tree.js';
@@ -184,16 +189,18 @@ test.each([2_000, 5_000])(
 test('verify reports which partition cannot be read, and compares the others', async () => {
   const { three, far, run } = await createFixture();
   await three.hold(0, makeRecords(20));
-  const torn = partitionOf(hashKey(Buffer.from('key/3'), false));
+  const damaged = partitionOf(hashKey(Buffer.from('key/3'), false));
   const second = far.get('n2') as FarPeer;
   second.alterReply = (kind, request, reply) =>
-    kind === 'keys' && (request as RpcRequest<'keys'>).partition === torn
+    kind === 'keys' && (request as RpcRequest<'keys'>).partition === damaged
       ? { kind: 'refused', code: 'STORE_FAILED', message: 'a block is damaged' }
       : reply;
   const { partitionsCompared, uncompared, differing } = await run();
   expect({ partitionsCompared, differing }).toEqual({ partitionsCompared: 255, differing: 20 });
   expect(uncompared).toMatchObject([{ nodeId: 'n2', partitions: 1 }]);
-  expect(uncompared[0]?.reason).toContain(`partition ${torn} cannot be read (a block is damaged)`);
+  expect(uncompared[0]?.reason).toContain(
+    `partition ${damaged} cannot be read (a block is damaged)`,
+  );
 });
 
 test('verify does not report a replica as equal if it could not be read again', async () => {
@@ -245,6 +252,8 @@ test('verify reports a record that a replica cannot read', async () => {
   const { three, far, run } = await createFixture();
   for (const node of NODES.keys()) await three.hold(node, [put('torn')]);
   const second = far.get('n2') as FarPeer;
+  // n2 reports all-zero digests, which leads the comparison to its key list. There the key is
+  // corrupt.
   second.alterReply = (kind, request, reply) => {
     if (kind === 'digests') return { ...reply, equal: false, digests: new Uint8Array(256 * 8) };
     if (kind === 'segments') {
@@ -273,6 +282,7 @@ test('verify does not report a tombstone that a replica has dropped below its ho
   for (const node of [0, 1]) await three.hold(node, [gone]);
   expect((await run()).differing).toBe(1);
   const horizon = new Uint8Array(16);
+  // A horizon just above the tombstone. Its wall time is followed by a 16-bit counter.
   new DataView(horizon.buffer).setBigUint64(0, BigInt(START_WALL_MS + 4) << 16n);
   const third = far.get('n3') as FarPeer;
   const read = third.read.bind(third);

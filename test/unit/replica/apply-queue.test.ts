@@ -1,3 +1,6 @@
+// The queue divides writes into groups, each of which is committed together. A call's size is its
+// record plus its key, here 1 byte. The tests use a call's slot as its number.
+
 import { describe, expect, test } from 'vitest';
 import { ApplyQueue } from '../../../src/replica/commit/apply-queue.js';
 import { applyCall, bytes } from './fixtures.js';
@@ -14,6 +17,8 @@ describe('the queue of writes', () => {
     for (let group = queue.take(); group !== undefined; group = queue.take()) {
       groups.push(group.slots);
     }
+    // The first group is full by count. The others end before 100 bytes, but take at least one
+    // call.
     expect(groups).toEqual([[0, 1, 2], [3, 4], [5], [6], [7]]);
   });
 
@@ -23,6 +28,7 @@ describe('the queue of writes', () => {
     expect(queue.add(callOf(10), 5)).toBe(false);
     expect(queue.length).toBe(5);
     queue.take();
+    // Two calls of 11 bytes are left, so 901 more bytes fit into the 1,000, and another 101 do not.
     expect(queue.add(callOf(900), 6)).toBe(true);
     expect(queue.add(callOf(100), 7)).toBe(false);
     expect(queue.add(callOf(10), 8)).toBe(true);

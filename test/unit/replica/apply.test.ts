@@ -1,5 +1,10 @@
 // Tests the parts that decide about writes in a group commit, without a store: `applyRecord`,
 // `RecordGroup` and `ApplyQueue`.
+//
+// `applyRecord` returns `taken` if the record becomes its key's newest (the group's *winner*),
+// `kept` if the stored record stays, or a refusal. `recordAt(ms)` builds a record with that
+// version. A record's `source` is a new `write`, a Paxos `accept`, or a `copy` from another
+// replica.
 
 import { describe, expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -39,7 +44,9 @@ const VALUE = recordAt(9);
 const DELETE = recordAt(9, { tombstone: true });
 
 describe('on a full disk,', () => {
-  const DECISION = decisionKey(KEY, at(1), false);
+  // A store reserves space by kind: `new` data, a `repair` of what other replicas may already have,
+  // or a `delete`, which includes what ends a transaction.
+  const DECISION = decisionKey(KEY, at(1), /* keyGroups */ false);
 
   test.each<{
     what: string;

@@ -1,5 +1,11 @@
 // Tests that reads and scans use the replica's caches when they should, and always return what is
 // on disk. "Scans" in src/replica/README.md describes what is cached, and when.
+//
+// A replica caches records, an index of all headers, and the sorted keys of ranges that are scanned
+// repeatedly. So loops that repeat a scan warm the caches. `closeGate` blocks the disk at one point
+// until the function that it returns is called: by default before a commit writes, with
+// `commitResultGate` when the batch is readable but not yet reported, and with `readResultGate`
+// before a read returns. A write is answered with `kept` if the replica keeps a newer record.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -246,6 +252,7 @@ test('a page leaves out hidden records as soon as the horizon is committed', asy
   const node = await openTestReplica(disk);
   await applyOne(node, KEY, recordFor({ key: KEY, atMs: 1, kind: 'delete' }));
   for (let i = 0; i < 5; i++) expect(await scanPage(node)).toMatchObject({ entries: [{}] });
+  // Blocking commits keeps the hidden record on disk.
   const resumeCommit = closeGate(disk);
   const horizon = horizonAt(2);
   const state = { promised: horizon, sealed: horizon, committed: horizon };
@@ -272,6 +279,7 @@ const READ_AHEAD_KEYS = 128;
 
 const keyAt = (at: number) => bytes(`key/${1_000 + at}`);
 const between = (from: number, to: number) => ({ gte: keyAt(from), lt: keyAt(to) });
+/** `whole` has the partitions for which a scan returns whole records. */
 const HEADERS_ONLY = { whole: emptyPartitionSet(), limit: 1_000 };
 
 async function openWithKeys(count: number, memory = SMALL_MEMORY) {
@@ -379,6 +387,7 @@ describe('a range that has been scanned twice', () => {
     for (let i = 0; i < 2; i++) await scanPage(node, HEADERS_ONLY);
     await disk.store
       .batch()
+      // The record of another key fails its checksum.
       .put(recordKey(keyAt(5)), recordOf(KEY, 1))
       .commit({ sync: true });
     for (const choices of [between(1, 20), HEADERS_ONLY]) {
@@ -490,6 +499,7 @@ describe.each([
   test('reports a damaged key, and a record whose damage a read has found', async () => {
     const { disk, node } = await fill();
     const garbled = bytes('key/11?');
+    // The record of another key fails its checksum.
     const foreign = recordOf(KEY, 1);
     await disk.store.batch().put(recordKey(garbled), foreign).commit({ sync: true });
     expect(await scanPage(node, choices)).toMatchObject({ corrupt: [hexOf(garbled)] });
@@ -564,26 +574,27 @@ describe('after any writes, reads, horizons and failed commits,', () => {
           const disk = createFaultyDisk();
           const node = await openTestReplica(disk, { memory });
           const { replica, time } = node;
-          const scans: Promise<unknown>[] = [];
+          const pending: Promise<unknown>[] = [];
           for (const [i, one] of history.entries()) {
             const atMs = 2 * i + 1;
             if (one.action === 'write') {
               replica.apply(applyCall(one.key, recordFor({ ...one, atMs })), 0);
             } else if (one.action === 'read') replica.read(readCall(one.key), 0, 'record');
             else if (one.action === 'scan') {
-              scans.push(replica.scan(scanOf(ranges[one.request]), Infinity));
+              pending.push(replica.scan(scanOf(ranges[one.request]), Infinity));
             } else if (one.action === 'horizon') {
               const horizon = horizonAt(atMs);
               const state = { promised: horizon, sealed: horizon, committed: horizon };
-              scans.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));
+              pending.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));
             } else if (one.action === 'fail')
               disk.failNextCommit = i % 2 === 0 ? 'written' : 'lost';
             else await time.advance(1_100);
           }
           disk.failNextCommit = undefined;
           await time.advance(5_000);
-          await Promise.all(scans);
+          await Promise.all(pending);
           // The last pages are cached ones, except for what has changed.
+          // Nine rounds of scans, with a write after the fifth.
           for (const [round, written] of [...KEYS.slice(0, 7), ...KEYS.slice(0, 2)].entries()) {
             for (const range of ranges) {
               expect(await scanPage(node, range)).toEqual(await pageOnDisk(disk, node, range));
