@@ -1,3 +1,6 @@
+// Tombstone GC reads the time from a `CautiousClock`, which distrusts a wall clock that jumps ahead
+// by more than a second. `skewMs` is how far the virtual wall clock is from the true time.
+
 import { expect, test } from 'vitest';
 import { CautiousClock } from '../../../src/replica/tombstones/cautious-clock.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
@@ -21,6 +24,7 @@ test('a wall clock that is set back is followed at once, and one that is set ahe
     expect(aheadMs()).toBe(followedMs);
     await time.advance(HOUR_MS);
   }
+  // One hour has passed since the correction, so this makes 23.
   await time.advance(22 * HOUR_MS);
   expect(aheadMs()).toBe(-HOUR_MS);
   await time.advance(HOUR_MS);

@@ -1,3 +1,8 @@
+// `recordAt(n)` builds a record whose version has the time n. `keyStateOf(stored, winner)`
+// describes a committed write: `winner` has replaced `stored`. An epoch's `position` counts the
+// changes that it has recorded. `keepRecording` and `recordForWatch` both return the current epoch,
+// and start one if needed, but only the second marks the buffer as watched.
+
 import { describe, expect, test } from 'vitest';
 import { allPartitions, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
@@ -12,6 +17,11 @@ import { at, keyStateOf, KEY, KEY_HASH, PAXOS_FIELDS, recordAt } from './commit-
 const MINUTE_MS = 60_000;
 const WRITE = [keyStateOf(undefined, recordAt(9))];
 
+/**
+ * Starts a buffer. Through `disk`, a test sets the state of the replica: its health, the partitions
+ * that it serves, and the outcome of the batch in flight (`reported`). `callbacks` logs the calls
+ * of `onChange` and `onWatched`.
+ */
 function createBuffer(horizon: Uint8Array = NO_HORIZON) {
   const time = createVirtualTime();
   const disk = { isHealthy: true, served: allPartitions(), reported: Promise.resolve() };
@@ -55,6 +65,7 @@ describe('the change buffer', () => {
     buffer.onWritten(WRITE);
     buffer.onRepaired(KEY, KEY_HASH, undefined);
     buffer.endEpoch();
+    // The empty batch is no change. The write and the repair are recorded, and the end is not.
     expect([epoch?.position, buffer.epoch, callbacks.length]).toEqual([2, undefined, 3]);
   });
 
@@ -97,7 +108,8 @@ describe('the change buffer', () => {
     const epoch = buffer.keepRecording() as Epoch;
     const theirs = { epoch: 'ab', position: 7 };
     disk.reported = isSynced ? Promise.resolve() : Promise.reject(new Error('the disk failed'));
-    const compared = buffer.recordComparison(epoch, 'n2', 0, theirs);
+    // An anti-entropy comparison has shown that this replica has all that n2 had at `theirs`.
+    const compared = buffer.recordComparison(epoch, 'n2', /* startedAtMs */ 0, theirs);
     buffer.onWritten(WRITE);
     await compared;
     // The write moves this buffer to position 1. Only a watch that has reached it may resume on
@@ -111,6 +123,8 @@ describe('the change buffer', () => {
 const paxosRecord = (changedMs: number, tombstone = false) =>
   recordAt(9, { ...PAXOS_FIELDS, changed: at(changedMs), tombstone });
 
+// A Paxos round rewrites a key's record even if it changes nothing, so `changed` tells when the
+// value last changed. The buffer skips a round's record if it is sure that the record is no change.
 describe('with a horizon at time 5,', () => {
   const changedAt3 = recordAt(8, { ...PAXOS_FIELDS, changed: at(3) });
 
@@ -136,25 +150,26 @@ describe('with a horizon at time 5,', () => {
     {
       rule: "a round's tombstone at the horizon is skipped for an absent key",
       stored: undefined,
-      winner: paxosRecord(5, true),
+      winner: paxosRecord(5, /* tombstone */ true),
       entries: 0,
     },
     {
       rule: "a round's tombstone without a change time is skipped for a deleted key",
       stored: recordAt(2, { tombstone: true }),
-      winner: paxosRecord(0, true),
+      winner: paxosRecord(0, /* tombstone */ true),
       entries: 0,
     },
     {
       rule: "a round's tombstone is recorded if it replaces a value",
       stored: recordAt(2),
-      winner: paxosRecord(5, true),
+      winner: paxosRecord(5, /* tombstone */ true),
       entries: 1,
     },
     {
+      // A key that was absent all along has the change time 0, or exactly the horizon.
       rule: "a round's tombstone is recorded if it may be a delete that the replica missed",
       stored: undefined,
-      winner: paxosRecord(4, true),
+      winner: paxosRecord(4, /* tombstone */ true),
       entries: 1,
     },
     {

@@ -1,5 +1,8 @@
 // A node stores a *limit* on disk, and issues no version beyond it. After a crash, it continues
 // above the limit, and so never issues a version twice.
+//
+// Opening the same disk again is a restart. `skewMs` sets the virtual wall clock off the true time.
+// `MAX_DRIFT_MS` is how far ahead of the wall clock a new limit normally lies.
 
 import { expect, test } from 'vitest';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
@@ -36,6 +39,7 @@ test('a clock in use raises its limit ahead of time, and an idle one writes noth
   const node = await openTestReplica(disk);
   await stampOf(node);
   const commits = disk.commits;
+  // A stamp raises the limit when less than half of MAX_DRIFT_MS is left until it.
   await node.time.advance(MAX_DRIFT_MS * 0.6);
   await stampOf(node);
   expect(disk.commits).toBe(commits + 1);
@@ -61,10 +65,12 @@ test('no version is issued twice, whatever the wall clock does during crashes', 
     // A crash: the store is closed, and nothing else.
     await disk.store.close();
   }
+  // The jumps add up to 3,800 ms and the waits to almost 1,000, so stamps were issued late in the
+  // run.
   expect(last.wallMs).toBeGreaterThan(START_WALL_MS + 4_000);
 });
 
-test('after a quick restart, every replica accepts the stamps of the node', async () => {
+test('after a quick restart, stamps are close enough to the wall clock for replicas to accept them', async () => {
   const disk = createFaultyDisk();
   const time = createVirtualTime(START_WALL_MS);
   const node = await openTestReplica(disk, {}, time);
@@ -72,6 +78,7 @@ test('after a quick restart, every replica accepts the stamps of the node', asyn
   await disk.store.close();
   const again = await openTestReplica(disk, {}, time);
   const version = await stampOf(again);
+  // The node continues 1 ms above its stored limit. Replicas accept three times MAX_DRIFT_MS.
   expect(version.wallMs - time.clock.wallMs()).toBeLessThanOrEqual(MAX_DRIFT_MS + 1);
 });
 
@@ -105,6 +112,7 @@ test('when the wall clock is set back by an hour, stamps follow it, while the no
 test('no stamp is issued beyond the limit while the disk fails, and stamps go on when it works again', async () => {
   const disk = createFaultyDisk();
   const node = await openTestReplica(disk);
+  // The commit of the limit reaches the disk but reports an error, and the first reopening fails.
   disk.failNextCommit = 'written';
   disk.openFailures = 1;
   const failed = node.replica.stamp();
@@ -112,17 +120,19 @@ test('no stamp is issued beyond the limit while the disk fails, and stamps go on
   await node.time.runReady();
   await outcome;
   await expect(stampOf(node)).rejects.toMatchObject({ code: 'STORE_FAILED', outcome: 'none' });
+  // Long enough for the store to be reopened, which is tried every second.
   await node.time.advance(5_000);
   expect((await stampOf(node)).wallMs).toBeGreaterThanOrEqual(START_WALL_MS);
 });
 
-test('the stamps of a node that keeps crashing do not run ahead of the wall clock', async () => {
+test('the stamps of a node that keeps crashing run ahead by only 1 ms per crash', async () => {
   const disk = createFaultyDisk();
   const time = createVirtualTime(START_WALL_MS);
-  for (let incarnation = 0; incarnation < 20; incarnation++) {
+  for (let crashes = 0; crashes < 20; crashes++) {
     const node = await openTestReplica(disk, {}, time);
     const version = await stampOf(node);
-    expect(version.wallMs - time.clock.wallMs()).toBeLessThanOrEqual(MAX_DRIFT_MS + incarnation);
+    // No time passes, and each restart continues 1 ms above the stored limit.
+    expect(version.wallMs - time.clock.wallMs()).toBeLessThanOrEqual(MAX_DRIFT_MS + crashes);
     await disk.store.close();
   }
 });
@@ -130,6 +140,7 @@ test('the stamps of a node that keeps crashing do not run ahead of the wall cloc
 test('stamps are issued even if each sync takes longer than the limit is usually ahead', async () => {
   const disk = createFaultyDisk();
   const { replica, time } = await openTestReplica(disk);
+  /** Makes every commit wait for the next multiple of twice MAX_DRIFT_MS. */
   const syncSlowly = () => {
     disk.commitGate = new Promise((resolve) => {
       time.timers.after(2 * MAX_DRIFT_MS, () => {

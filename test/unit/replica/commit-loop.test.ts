@@ -1,4 +1,10 @@
 // Tests `GroupCommit` by itself. group-commit.test.ts tests it as part of a replica.
+//
+// `recordAt(n)` builds a record whose version has the time n. A write is `applied`, or `kept` if
+// the record on disk is at least as new. A `refused` call has had no effect (the outcome `none`),
+// and a `failed` call may have had one (`unknown`). `closeGate(disk)` blocks commits until the
+// function that it returns is called. `failNextCommit` makes a commit report an error, with its
+// batch either `written` or `lost`. `known` is the replica's in-memory view of its records.
 
 import { describe, expect, test, vi } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -31,7 +37,7 @@ async function startGroupCommit() {
   const disk = createFaultyDisk();
   const store = await ReopeningStore.open(disk);
   const known = createKnownRecords(store, time);
-  const promises = new PromisedBallots(false);
+  const promises = new PromisedBallots(/* keyGroups */ false);
   const logged: unknown[] = [];
   const log = ({ event }: LogFields): void => void logged.push(event);
   const commit = new GroupCommit({
@@ -57,10 +63,11 @@ async function startGroupCommit() {
   /** Sends a write of KEY. Returns the array that receives its response. */
   function write(wallMs: number, choices?: ApplyChoices) {
     const call = applyCall(KEY, recordAt(wallMs), choices);
-    const refusal = commit.apply(call, 0);
+    const refusal = commit.apply(call, /* slot */ 0);
     return refusal ? [refusal] : call.answers;
   }
 
+  /** Like `write`, for a Paxos prepare whose ballot has this time. */
   function prepare(wallMs: number): (PrepareResponse | ReplicaFailure)[] {
     const answers: PrepareResponse[] = [];
     const ballots = { ballot: encodeVersion(at(wallMs)), above: NO_BYTES, known: NO_BYTES };
@@ -112,6 +119,7 @@ describe('the group commit', () => {
       expect(commit.waiting).toBe(1);
       await time.runReady();
     }
+    // Replace the record with garbage, and make the next write read it from disk.
     await disk.store.batch().put(recordKey(KEY), META).commit({ sync: true });
     known.invalidate(KEY, KEY_HASH);
     const answers = write(3);
@@ -135,6 +143,7 @@ describe('the group commit', () => {
 
   test('syncs several prepares in one batch, and ends their promise with a record at its ballot', async () => {
     const { time, disk, promises, write, prepare } = await startGroupCommit();
+    // The third prepare does not fit into the queue.
     const answers = [prepare(5), prepare(6), prepare(7)];
     await time.runReady();
     const promised = { kind: 'promised' };
@@ -171,6 +180,7 @@ describe('the group commit', () => {
     const open = closeGate(disk);
     write(2);
     await time.advance(30);
+    // `times` judges the disk as a caller judges a node. The argument is the current time.
     expect(commit.times.isSilent(30)).toBe(true);
     open();
     await time.runReady();
@@ -178,6 +188,7 @@ describe('the group commit', () => {
     write(1);
     await time.runReady();
     const phases = 'queued() began(1) lookedUp() snapshots';
+    // `ended` says whether anything was written. The second write is older than the record on disk.
     expect(phaseLog.join(' ')).toBe(`${phases} ended(true) ${phases} ended(false)`);
   });
 
@@ -191,6 +202,7 @@ describe('the group commit', () => {
     expect(await outcomeOf(stopped)).toBe('waits');
     open();
     expect([await stopped, accepted]).toEqual([true, [{ kind: 'applied' }]]);
+    // The key index no longer counts as loaded after the stop.
     expect(known.indexLoader.isComplete).toBe(false);
   });
 });
@@ -210,6 +222,7 @@ describe('a metadata change', () => {
     const change = commit.addToNextBatch(() => {
       throw error;
     });
+    // No batch was committed, and one was discarded.
     expect([await outcomeOf(change), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
     expect(commit.problem).toBeUndefined();
   });
@@ -289,6 +302,7 @@ describe('a failed sync', () => {
 
   test('is followed by an attempt to reopen the store every second, and each reason for failing is logged once', async () => {
     const { time, disk, known, logged, commit, write, prepare } = await startGroupCommit();
+    // Reopening fails first for lack of space, and then twice with an I/O error.
     Object.assign(disk, { failNextCommit: 'lost', hasSpace: false, openFailures: 2 });
     write(1);
     await time.advance(1_000);
@@ -299,6 +313,7 @@ describe('a failed sync', () => {
     expect(known.trees.ready).toBe(false);
     disk.hasSpace = true;
     await time.advance(3_000);
+    // Each of the two reasons why reopening failed is logged as `disk.full`.
     expect(logged).toEqual(['disk.failed', 'disk.full', 'disk.full', 'disk.recovered']);
     expect([commit.problem, known.trees.ready]).toEqual([undefined, true]);
   });

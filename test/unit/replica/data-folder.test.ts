@@ -1,3 +1,6 @@
+// A data folder is a node's store, with metadata that says whose it is. `IDENTITY` is that of the
+// node n1 in the cluster `cities`.
+
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
@@ -57,14 +60,14 @@ describe('a data folder', () => {
 
   beforeEach(async () => {
     disk = createMemoryStoreOpener();
-    await closeDataFolder(await openFolder(disk), true);
+    await closeDataFolder(await openFolder(disk), /* isStoreHealthy */ true);
   });
 
   test('is initialized when it is empty, and keeps its incarnation afterwards', async () => {
     const fresh = await openFolder(createMemoryStoreOpener());
     expect(fresh).toMatchObject({ stoppedCleanly: true, commitCounter: 0, clockBoundMs: 0 });
     const first = await openFolder(disk);
-    await closeDataFolder(first, true);
+    await closeDataFolder(first, /* isStoreHealthy */ true);
     const second = await openFolder(disk);
     expect(first.incarnation).toHaveLength(8);
     expect(second.incarnation).toEqual(first.incarnation);
@@ -72,6 +75,8 @@ describe('a data folder', () => {
   });
 
   test('is not salvaged if only its sentinel is left', async () => {
+    // Salvaging keeps what is readable of a damaged store. The sentinel is a fixed entry without
+    // data.
     const remains = createMemoryStoreOpener();
     await put(remains, SENTINEL_KEY, bytes('x'));
     const { clock } = createVirtualTime();
@@ -91,10 +96,10 @@ describe('a data folder', () => {
     const clean = await openFolder(disk);
     expect(clean.stoppedCleanly).toBe(true);
     // A crash: the store is closed without the clean shutdown marker.
-    await closeDataFolder(clean, false);
+    await closeDataFolder(clean, /* isStoreHealthy */ false);
     const crashed = await openFolder(disk);
     expect(crashed.stoppedCleanly).toBe(false);
-    await closeDataFolder(crashed, true);
+    await closeDataFolder(crashed, /* isStoreHealthy */ true);
     expect((await openFolder(disk)).stoppedCleanly).toBe(true);
   });
 
@@ -136,6 +141,8 @@ describe('a data folder', () => {
   });
 
   test('that is finalized stays closed to release 0.1.0 if it loses its list of features', async () => {
+    // Finalizing stores FOLDER_FORMAT, which 0.1.0 refuses, and a list of features. Store only the
+    // format: opening the folder must not lower it.
     await put(disk, FORMAT_KEY, sealNumber(FORMAT_KEY, FOLDER_FORMAT));
     const { store } = await openFolder(disk);
     expect(await readMetaNumber(store, FORMAT_KEY)).toBe(FOLDER_FORMAT);
@@ -154,6 +161,7 @@ describe('a data folder', () => {
     const store = await disk.open();
     const sealed = Buffer.from((await store.get(IDENTITY_KEY)) ?? []);
     await store.close();
+    // Any bit would do: the entry has a checksum.
     sealed.writeUInt8(sealed.readUInt8(9) ^ 4, 9);
     await put(disk, IDENTITY_KEY, sealed);
     await expect(openFolder(disk)).rejects.toMatchObject({
@@ -165,8 +173,8 @@ describe('a data folder', () => {
   test('that is open already is refused, and can be opened once it is closed', async () => {
     const folder = await openFolder(disk);
     await expect(openFolder(disk)).rejects.toMatchObject({ code: 'LOCKED' });
-    await closeDataFolder(folder, true);
-    await closeDataFolder(await openFolder(disk), true);
+    await closeDataFolder(folder, /* isStoreHealthy */ true);
+    await closeDataFolder(await openFolder(disk), /* isStoreHealthy */ true);
   });
 
   test.each([
@@ -201,11 +209,11 @@ describe('a data folder in LevelDB', () => {
     await expect(openFolder(createLevelStoreOpener(path))).rejects.toMatchObject({
       code: 'LOCKED',
     });
-    await closeDataFolder(folder, true);
+    await closeDataFolder(folder, /* isStoreHealthy */ true);
     const again = await openFolder(opener);
     expect(Buffer.compare(again.incarnation, folder.incarnation)).toBe(0);
     expect(again.stoppedCleanly).toBe(true);
-    await closeDataFolder(again, true);
+    await closeDataFolder(again, /* isStoreHealthy */ true);
   });
 
   test('refuses a scan page that would lack the keys of a block that was damaged while it was open', async () => {
@@ -214,12 +222,13 @@ describe('a data folder in LevelDB', () => {
     const batch = folder.store.batch();
     for (let i = 0; i < 2_000; i++) batch.put(recordKey(keyOf(i)), recordOf(keyOf(i), i));
     await batch.commit({ sync: true });
-    await closeDataFolder(folder, true);
+    await closeDataFolder(folder, /* isStoreHealthy */ true);
     // LevelDB writes its log to a table when it opens the store.
     const damaged = await openFolder(opener);
     const tables = (await readdir(path)).filter((name) => name.endsWith('.ldb')).sort();
     const table = join(path, tables[0] ?? '');
     const content = await readFile(table);
+    // Overwrite 40 bytes in the middle of the table.
     content.fill(0xff, content.length >> 1, (content.length >> 1) + 40);
     await writeFile(table, content, { flag: 'r+' });
 
@@ -235,8 +244,9 @@ describe('a data folder in LevelDB', () => {
     );
     const scans = new RangeScans(damaged.store, known, new HorizonTable(), clock, timers);
     const scan = (limit: number) => scans.page(scanOf({ limit }), Infinity);
+    // The short page ends before the damaged block, and the long one would pass over it.
     expect(await scan(100)).toMatchObject({ kind: 'page' });
     expect(await scan(1_900)).toMatchObject({ kind: 'refused', code: 'STORE_FAILED' });
-    await closeDataFolder(damaged, true);
+    await closeDataFolder(damaged, /* isStoreHealthy */ true);
   });
 });

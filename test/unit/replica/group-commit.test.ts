@@ -1,5 +1,11 @@
 // Tests the group commit through a whole replica on a faulty disk. commit-loop.test.ts tests
 // `GroupCommit` by itself.
+//
+// `recordOf(key, n)` builds a record whose version has the time n. A `refused` call has had no
+// effect, and a `failed` call may have had one. `closeGate(disk)` blocks commits, or the operation
+// that it names, until the function that it returns is called. `failNextCommit` makes a commit
+// report an error, with its batch either `written` or `lost`. The replica then tries to reopen its
+// store once a second, and `openFailures` of those attempts fail.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -27,6 +33,8 @@ import {
 
 const PING = { from: 'n9', gossipUpdates: [] };
 
+/** An offset within the value of a record from `recordOf`. */
+const VALUE_BYTE = 30;
 const KEY = bytes('key');
 
 /** Describes a response. `kept 5` means that the record with the time 5 stays on disk. */
@@ -50,7 +58,7 @@ describe('the group commit', () => {
     const node = await openTestReplica(disk);
     const open = closeGate(disk);
     const call = applyCall(KEY, recordOf(KEY, 1));
-    node.replica.apply(call, 0);
+    node.replica.apply(call, /* slot */ 0);
     expect(call.answers).toEqual([]);
     await node.time.runReady();
     expect(call.answers).toEqual([]);
@@ -143,6 +151,7 @@ describe('the group commit', () => {
     expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('kept 5');
     expect(summarize(await applyOne(node, long, recordOf(long, 5)))).toBe('applied');
     expect(disk.keysRead).toBe(opened + 2);
+    // `filterComplete` says whether the key index is loaded.
     expect((await node.replica.status()).filterComplete).toBe(false);
 
     resumeIndexLoad();
@@ -181,13 +190,13 @@ describe('the group commit', () => {
     expect(summarizeAll(calls)).toEqual(['kept 2', 'applied', 'refused OVERLOADED']);
   });
 
-  test('keeps its commit counter across a restart', async () => {
+  test('continues above its commit counter after a restart', async () => {
     const disk = createFaultyDisk();
     const first = await openTestReplica(disk);
     for (let at = 1; at <= 3; at++) await applyOne(first, KEY, recordOf(KEY, at));
     expect((await first.replica.status()).commitCounter).toBe(3);
     await closeReplica(first);
-    // A start is a commit, too, and skips many numbers (starts.ts).
+    // A start is a commit, too, and skips at least 2^24 numbers (starts.ts).
     const second = await openTestReplica(disk);
     const { commitCounter } = await second.replica.status();
     expect(commitCounter).toBeGreaterThan(2 ** 24);
@@ -204,7 +213,7 @@ describe('a stored record that fails its checksum', () => {
     await closeReplica(first);
     const store = await disk.open();
     const damaged = Buffer.from(recordOf(KEY, 1));
-    damaged.writeUInt8(damaged.readUInt8(30) ^ 1, 30);
+    damaged.writeUInt8(damaged.readUInt8(VALUE_BYTE) ^ 1, VALUE_BYTE);
     await store.batch().put(recordKey(KEY), damaged).commit({ sync: true });
     await store.close();
 
@@ -231,7 +240,7 @@ describe('a stored record that fails its checksum', () => {
     const node = await openTestReplica(disk);
     const damage = async () => {
       const damaged = Buffer.from(recordOf(KEY, 1));
-      damaged.writeUInt8(damaged.readUInt8(30) ^ 1, 30);
+      damaged.writeUInt8(damaged.readUInt8(VALUE_BYTE) ^ 1, VALUE_BYTE);
       await disk.store.batch().put(recordKey(KEY), damaged).commit({ sync: true });
     };
     const readers = [() => readOne(node, KEY), () => node.replica.scan(scanOf(), Infinity)];
@@ -336,11 +345,14 @@ describe('a commit that fails', () => {
     await node.time.advance(1_000);
     expect(summarize(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');
     expect(node.replica.problem).toBeUndefined();
+    // One line each for the failure, the full disk and the recovery, despite ten attempts to
+    // reopen.
     expect(logLines).toHaveLength(3);
   });
 
   test('keeps the replica from serving while the reopened store lacks synced data', async () => {
     const disk = createFaultyDisk();
+    // While this is true, reopening finds an empty store.
     let isGone = false;
     const opener: StoreOpener = {
       open: () => (isGone ? createMemoryStoreOpener().open() : disk.open()),
@@ -400,7 +412,7 @@ test('after any calls, failed commits and restarts, the newest accepted record i
           const key = keys[what.key] as Buffer;
           const call = applyCall(key, recordOf(key, what.at));
           calls.push(call);
-          node.replica.apply(call, 0);
+          node.replica.apply(call, /* slot */ 0);
           if (what.wait) await node.time.runReady();
         }
       }

@@ -1,5 +1,8 @@
 // Tests when `Hints` loads and saves its hints, and how it handles disk failures. Hints are saved
 // 10 ms after a change, in batches of at most 256. A failed load or save is retried after a second.
+//
+// `mark` adds a hint for a target node. A delivery starts with `take`, which returns a hinted key,
+// and ends with `confirm` (delivered), `drop` (given up) or `requeue`. `hinted` counts all hints.
 
 import { describe, expect, test } from 'vitest';
 import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
@@ -69,8 +72,8 @@ const ignoreBatch = () => Promise.resolve();
 
 describe('hints that cannot be read', () => {
   test('are tried again after a second, and none is delivered or dropped before', async () => {
-    const { time, hints, logged, mark } = await openHints(1);
-    mark(1, 'n2', 1);
+    const { time, hints, logged, mark } = await openHints(/* readFailures */ 1);
+    mark(1, 'n2', /* first */ 1);
     hints.dropAllForNode('n2');
     expect([hints.take('n2'), hints.hinted]).toEqual([undefined, 1]);
     await time.advance(1_000);
@@ -78,14 +81,14 @@ describe('hints that cannot be read', () => {
   });
 
   test('are given up after ten tries, so that new ones are delivered', async () => {
-    const { time, hints, logged, mark } = await openHints(Infinity);
+    const { time, hints, logged, mark } = await openHints(/* readFailures */ Infinity);
     mark(1);
     await time.advance(20_000);
     expect([hints.take('n3'), logged.length]).toEqual(['0', 10]);
   });
 
   test('are not tried again once the replica stops', async () => {
-    const { time, hints } = await openHints(Infinity);
+    const { time, hints } = await openHints(/* readFailures */ Infinity);
     await hints.stop();
     expect(time.waiting).toBe(0);
   });
@@ -117,12 +120,15 @@ describe('hints are saved', () => {
     await time.advance(95);
     mark(3);
     await time.advance(100);
+    // The first batch has n3's keys 0 and 1, and the second its key 2. n2's hint was on disk
+    // already.
     expect(batches).toEqual(['10 ms: 2', '110 ms: 1']);
   });
 
   test('at once if they fill a batch, even if they are for several targets', async () => {
     const { time, disk, batches, mark } = await openHints();
     disk.syncMs = 3;
+    // 513 hints make two full batches. The last hint waits the usual 10 ms after the second sync.
     mark(256);
     mark(200, 'n4');
     mark(57, 'n5');
@@ -148,6 +154,7 @@ describe('hints are saved', () => {
     await hints.markDurably('n3', [bytes('a')]).catch(() => {});
     disk.fails = false;
     await time.advance(10);
+    // The new hint, and n2's from the beginning.
     expect(await countOnDisk()).toBe(2);
   });
 
@@ -185,22 +192,25 @@ describe('the memory for hints', () => {
   test.each(['confirm', 'drop', 'dropAllForNode'] as const)(
     'is free again after %s',
     async (end) => {
-      const { hints, mark } = await openHints(0, bounds);
+      const { hints, mark } = await openHints(/* readFailures */ 0, bounds);
       mark(1, 'n2');
       mark(2);
+      // Only two hints fit, and one of them is n2's.
       expect([hints.pendingCount('n3'), hints.isHinted('n4', bytes('0'))]).toEqual([1, false]);
       hints[end]('n2', hints.take('n2') as string);
       mark(3);
       expect(hints.status()).toEqual({
         hinted: [{ nodeId: 'n3', keys: 2 }],
         delivered: end === 'confirm' ? 1 : 0,
+        // Two of n3's hints did not fit. n2's hint counts too, unless it was delivered.
         dropped: end === 'confirm' ? 2 : 3,
       });
     },
   );
 
   test('is reported as full a second time only after the target has caught up', async () => {
-    const { hints, logged, mark } = await openHints(0, bounds);
+    const { hints, logged, mark } = await openHints(/* readFailures */ 0, bounds);
+    // n2 has caught up when both of its hints that fit have been delivered.
     const lines = [];
     for (const delivered of [0, 1, 2]) {
       for (let i = 0; i < delivered; i++) hints.confirm('n2', hints.take('n2') as string);
@@ -213,6 +223,7 @@ describe('the memory for hints', () => {
 
 test('a hint stays, without a disk write, if its key is missed again while it is being sent', async () => {
   const { time, hints, batches, mark } = await openHints();
+  // Ending a delivery that never began has no effect.
   hints.requeue('n2', 'never taken');
   hints.drop('n2', 'never taken');
   hints.take('n2');

@@ -1,3 +1,7 @@
+// `mark(target, key)` adds a hint that the target has missed a write. A delivery starts with
+// `take`, which returns a hinted key, and ends with `confirm` or `requeue`. The *holder* is the
+// replica that keeps the hints.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { toLatin1 } from '../../../src/core/bytes.js';
@@ -62,8 +66,8 @@ async function listSaved(store: Store): Promise<string[]> {
 
 function takeAll(hints: Hints, nodeId: string): string[] {
   const keys: string[] = [];
-  for (let mark = hints.take(nodeId); mark !== undefined; mark = hints.take(nodeId)) {
-    keys.push(mark);
+  for (let key = hints.take(nodeId); key !== undefined; key = hints.take(nodeId)) {
+    keys.push(key);
   }
   return keys;
 }
@@ -97,7 +101,7 @@ describe('hints', () => {
     const { hints, time, store } = await openHolder(await createMemoryStoreOpener().open());
     for (let i = 0; i < 1_000; i++) hints.mark('n2', bytes(`key ${i}`));
     await time.advance(SAVED_MS);
-    for (const mark of takeAll(hints, 'n2')) hints.confirm('n2', mark);
+    for (const key of takeAll(hints, 'n2')) hints.confirm('n2', key);
     await time.advance(SAVED_MS);
     expect(hints.status()).toEqual({ hinted: [], delivered: 1_000, dropped: 0 });
     expect(await listSaved(store)).toEqual([]);
@@ -138,7 +142,7 @@ describe('hints', () => {
     expect(await listSaved(holder.store)).toEqual(['n2 a', 'n2 b']);
   });
 
-  test('are synced before `markDurably` resolves', async () => {
+  test('are synced before `markDurably` resolves, and stay in memory if it fails', async () => {
     const holder = await openHolder(await createMemoryStoreOpener().open());
     await holder.hints.markDurably('n2', [bytes('a'), bytes('b')]);
     expect(await listSaved(holder.store)).toEqual(['n2 a', 'n2 b']);
@@ -159,8 +163,9 @@ describe('hints', () => {
     narrow.hints.mark('n3', bytes('x'));
     await narrow.time.advance(SAVED_MS);
     expect(await listSaved(store)).toEqual(['n2 0', 'n2 1', 'n2 2', 'n3 x']);
+    // Two of n2's five hints, and 'long'.
     expect(narrow.hints.status().dropped).toBe(3);
-    // Logged once for each target.
+    // Each target gets one warning, which begins "<target> has missed".
     expect(narrow.warned.map((message) => message.slice(0, 9))).toEqual(['n2 has mi', 'n3 has mi']);
     // A key that already has a hint takes no more memory.
     narrow.hints.mark('n2', bytes('0'));
@@ -247,8 +252,8 @@ describe('hints', () => {
             if (what === 'mark') hints.mark(target, bytes(key));
             else await hints.markDurably(target, [bytes(key)]).catch(() => {});
           } else if (what === 'take') {
-            const mark = hints.take(target);
-            if (mark !== undefined) sending.set(`${target} ${mark}`, false);
+            const taken = hints.take(target);
+            if (taken !== undefined) sending.set(`${target} ${taken}`, false);
           } else if (what === 'confirm' && sending.has(name)) {
             hints.confirm(target, key);
             if (sending.get(name) === false) hinted.delete(name);

@@ -1,5 +1,9 @@
 // Runs the randomized model of tombstone garbage collection (horizon-model.ts). The planted defects
 // show that the model can find a violation.
+//
+// A horizon is advanced in three steps. All replicas *promise* to refuse writes below it. Once a
+// comparison has found them equal, they *seal* it, and so refuse repair copies below it too. Then
+// they *commit* it, and drop its tombstones.
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -10,6 +14,10 @@ const STEPS = 300;
 /** How many seeds may be tried to expose a planted defect. */
 const MAX_SEEDS = 60;
 
+/**
+ * Runs random steps with faults, then lets the replicas converge (`heal`), and returns what went
+ * wrong.
+ */
 async function findViolations(
   seed: number,
   replicas: number,
@@ -62,6 +70,7 @@ describe('with the planted defect that', () => {
   test.each(plantedDefects)(
     '%s, the model finds a violation',
     async (_, defects, replicas, firstSeed) => {
+      // Disable the product's own assertions, so that the model must find the defect.
       letDefectPassAssertions();
       let seed = firstSeed;
       while (

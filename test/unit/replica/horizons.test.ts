@@ -1,6 +1,12 @@
 // Tests a replica's side of tombstone garbage collection. A horizon is promised, sealed and
 // committed, in that order (src/replica/tombstones/horizons.ts). A committed horizon *hides* the
 // tombstones and expired values below it, which are then removed from the disk.
+//
+// Times count in ms from the start of the virtual wall clock: `recordOf(key, 5)` is at
+// `horizonAt(5)`. A *copy* is a record that repair brings, and an *accept* is a Paxos proposal.
+// `kept` means that the replica keeps what it has. `closeGate` blocks a kind of disk operation
+// until the function that it returns is called. `hidden.dropped` counts the removed records.
+// `recordFor` with the kind `expire` builds a value that expires at ten times its `atMs`.
 
 import { describe, expect, test, vi } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -38,7 +44,7 @@ import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.j
 
 const HOUR_MS = 3_600_000;
 const KEY = bytes('k');
-const PARTITION = partitionOf(hashKey(KEY, false));
+const PARTITION = partitionOf(hashKey(KEY, /* keyGroups */ false));
 /** Other keys of the same partition. */
 const [OTHER, DELETED, EXPIRED, EXPIRING, DELETED_LATER, LIVE, ...MANY] = Array.from(
   { length: 20_000 },
@@ -54,6 +60,7 @@ function horizonAt(atMs: number): Uint8Array {
   return encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 9, writerLo: 9 });
 }
 
+/** Opens a replica, and advances the clock so that the horizons of the tests lie in the past. */
 async function open(disk: FaultyDisk = createFaultyDisk()): Promise<TestReplica> {
   const node = await openTestReplica(disk, { horizonLagMs: 0 });
   await node.time.advance(10_000);
@@ -74,6 +81,7 @@ async function callRpc<K extends RpcKind>(
   return answer;
 }
 
+/** Has the horizon promised. Returns the change count, which `seal` must present. */
 async function promise(node: TestReplica, horizon: Uint8Array): Promise<number> {
   const answer = await callRpc(node, 'promise-horizon', { partition: PARTITION, horizon });
   if (answer.kind !== 'reply') throw new Error(answer.message);
@@ -86,6 +94,7 @@ const seal = (node: TestReplica, horizon: Uint8Array, changeCount: number) =>
 const commit = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
   callRpc(node, 'commit-horizon', { partition: PARTITION, horizon, promised });
 
+/** Undoes a seal. As for `commit`, `promised` must be the newest promise. */
 const release = (node: TestReplica, horizon: Uint8Array, promised = horizon) =>
   callRpc(node, 'release-horizon', { partition: PARTITION, horizon, promised });
 
@@ -102,6 +111,7 @@ async function horizonsOf(node: TestReplica): Promise<readonly (number | undefin
   addPartition(partitions, PARTITION);
   const answer = await callRpc(node, 'horizons', { partitions });
   if (answer.kind !== 'reply') throw new Error(answer.message);
+  // The reply has three versions of 16 bytes. Each begins with its time, in 6 bytes.
   return [0, 16, 32].map((at) => {
     const wallMs = Buffer.from(answer.horizons).readUIntBE(at, 6);
     return wallMs === 0 ? undefined : wallMs - START_WALL_MS;
@@ -117,8 +127,8 @@ describe('a promised horizon', () => {
     await promise(node, horizonAt(5));
     const write = await applyOne(node, OTHER, recordOf(OTHER, 5));
     expect(write).toMatchObject(REFUSED);
-    // A late write must not be repeated as a round. But a round may go on with a ballot above the
-    // horizon.
+    // `promised` in a refusal invites a retry as a Paxos round above that version. A late write
+    // must not be retried so, but an accept may be.
     expect(write).not.toHaveProperty('promised');
     const accept = await applyOne(node, OTHER, recordOf(OTHER, 5), { source: 'accept' });
     expect(accept).toMatchObject({ ...REFUSED, promised: horizonAt(5) });
@@ -143,6 +153,7 @@ describe('a promised horizon', () => {
   test('is enforced at once, before it is on disk', async () => {
     const disk = createFaultyDisk();
     const node = await open(disk);
+    // The promise does not reach the disk. The store is reopened within the 2 s below.
     disk.failNextCommit = 'lost';
     const request = { partition: PARTITION, horizon: horizonAt(5) };
     expect(await callRpc(node, 'promise-horizon', request)).toMatchObject({ code: 'STORE_FAILED' });
@@ -273,7 +284,7 @@ describe('a sealed horizon', () => {
     expect(await horizonsOf(node)).toEqual([7, 7, 7]);
   });
 
-  test('may be committed by a later leader that finds it sealed', async () => {
+  test('may be committed by a later coordinating node that finds it sealed', async () => {
     const node = await open();
     await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
     await promise(node, horizonAt(7));
@@ -385,6 +396,7 @@ describe('a committed horizon', () => {
     const { keysRead } = disk;
     await commitAt(node, horizonAt(30));
     expect(node.replica.horizons.hidden.dropped).toBe(2);
+    // Far fewer than MANY, which expire only at 5,000.
     expect(disk.keysRead - keysRead).toBeLessThan(5);
     await commitAt(node, horizonAt(5_000));
     expect(node.replica.trees.counts(PARTITION).records).toBe(1);
@@ -434,6 +446,7 @@ describe('a committed horizon', () => {
   });
 
   test.each([
+    // `dropped` counts only removals by the horizon, which at 40 hides all but LIVE.
     { sweep: 'counts them', isDropped: false, dropped: 4 },
     { sweep: 'removes them', isDropped: true, dropped: 0 },
   ])(
@@ -595,6 +608,7 @@ test('a replica that adopts horizons keeps the higher of those and its own, dura
   const node = await open(disk);
   await seal(node, horizonAt(5), await promise(node, horizonAt(5)));
   const none = new Uint8Array(0);
+  // A rebuilt replica adopts the horizons of the replicas that it has copied from.
   const state = { promised: horizonAt(9), sealed: horizonAt(4), committed: horizonAt(4) };
   const adopted = Promise.all([
     node.replica.horizons.adopt(PARTITION, state),
@@ -612,7 +626,7 @@ test('requests without a valid partition or horizon are refused', async () => {
   for (const request of [
     { partition: 256, horizon: horizonAt(1) },
     { partition: 0.5, horizon: horizonAt(1) },
-    { partition: 1, horizon: new Uint8Array(15) },
+    { partition: 1, horizon: new Uint8Array(15) }, // A horizon has 16 bytes.
   ]) {
     expect(await callRpc(node, 'promise-horizon', request)).toMatchObject(bad);
     expect(await callRpc(node, 'seal-horizon', { ...request, changeCount: 0 })).toMatchObject(bad);
@@ -620,11 +634,13 @@ test('requests without a valid partition or horizon are refused', async () => {
     expect(await callRpc(node, 'commit-horizon', settlement)).toMatchObject(bad);
     expect(await callRpc(node, 'release-horizon', settlement)).toMatchObject(bad);
   }
+  // A set of partitions has 32 bytes.
   expect(await callRpc(node, 'horizons', { partitions: new Uint8Array(31) })).toMatchObject(bad);
 });
 
 test('a rebuild that starts over keeps the horizon that it first suspended', async () => {
   const node = await open();
+  // A rebuild suspends the horizons, so that all copies are accepted, and `adopt` resumes them.
   const { horizons } = node.replica;
   for (const atMs of [20, 10]) {
     await promise(node, horizonAt(atMs));

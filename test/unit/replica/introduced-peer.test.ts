@@ -1,3 +1,6 @@
+// An `IntroducedPeer` passes calls to a node only after an introduction has shown that the node is
+// serving, and is not an outdated incarnation. `memory` is what this node remembers of the others.
+
 import { describe, expect, test } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
 import type { Peer, PeerEvents, ReadResponse, ReadCall } from '../../../src/io/messages/peer.js';
@@ -6,6 +9,7 @@ import { IntroducedPeer } from '../../../src/replica/membership/introduced-peer.
 import { PeerMemory } from '../../../src/replica/membership/peer-memory.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
+/** Builds an incarnation. A higher `wallMs` makes a later one. */
 const incarnation = (wallMs: number): Uint8Array => {
   const bytes = Buffer.alloc(8);
   bytes.writeUIntBE(wallMs, 0, 6);
@@ -66,6 +70,7 @@ function createPeer(reply: { current: IntroductionResponse }) {
   return { time, memory, introductions, peer, connect };
 }
 
+/** Returns 'absent' if the read reached n1, and 'unreachable' if the peer held it back. */
 async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Promise<string> {
   const answers: ReadResponse[] = [];
   const call: ReadCall = {
@@ -97,11 +102,13 @@ describe('a peer', () => {
     memory.learnAll([{ nodeId: 'n1', incarnation: incarnation(7) }]);
     expect(peer.connected).toBe(false);
     expect(await read(peer, time)).toBe('unreachable');
+    // The peer introduces itself again.
     await time.advance(10);
     expect(introductions.at(-1)?.remembers?.incarnation).toEqual(incarnation(7));
     expect(peer.connected).toBe(false);
 
     reply.current = { ...reply.current, state: 'serving', commitCounter: 20 };
+    // Long enough for the introduction to be repeated.
     await time.advance(2_000);
     expect(peer.connected).toBe(true);
     expect(await read(peer, time)).toBe('absent');
@@ -127,7 +134,7 @@ describe('a peer', () => {
     const { time, memory, peer, connect } = createPeer(reply);
     const connected = connect();
     // A later incarnation becomes known during the introduction.
-    memory.learn('n1', incarnation(7), 0);
+    memory.learn('n1', incarnation(7), /* commitCounter */ 0);
     await connected;
     await time.advance(5_000);
     expect(peer.connected).toBe(false);

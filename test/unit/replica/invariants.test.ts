@@ -1,5 +1,8 @@
 // Tests the assertions that guard a replica's data, mostly by provoking the states that they
 // forbid.
+//
+// `expectFailedAssertion(action, text)` expects that the action fails an assertion whose message
+// has the text. `recordOf(key, n)` builds a record whose version has the time n.
 
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -35,7 +38,7 @@ const KEY = bytes('k');
 
 test('a record is never replaced by an older one', async () => {
   const store = await createMemoryStoreOpener().open();
-  const keyHash = hashKey(KEY, false);
+  const keyHash = hashKey(KEY, /* keyGroups */ false);
   const keyState = {
     key: KEY,
     keyHash,
@@ -81,6 +84,7 @@ test('a partial page cannot be built before a key has been examined', () => {
 test('a tombstone GC horizon skips no step', () => {
   const table = new HorizonTable();
   const horizon = encodeVersion({ ...ZERO_VERSION, wallMs: 1 });
+  // A horizon must be promised and sealed before it is committed.
   const committed = { promised: NO_HORIZON, sealed: NO_HORIZON, committed: horizon };
   expectFailedAssertion(() => table.set(0, committed), 'skip a step');
   expect(table.of(0).committed).toEqual(NO_HORIZON);
@@ -90,6 +94,7 @@ test('a folder whose replica is in an unknown state is not opened', async () => 
   const disk = createMemoryStoreOpener();
   await closeReplica(await openTestReplica(disk));
   const store = await disk.open();
+  // This release has no state 'leaving'.
   const servingState = bytes(JSON.stringify({ state: 'leaving', reason: '' }));
   await store
     .batch()
@@ -130,13 +135,15 @@ test('a promised tombstone GC horizon never falls, and no write is stored below 
   expectFailedAssertion(() => table.set(partitionOf(keyHash), { ...NO_HORIZONS }), 'would go back');
   const call = applyCall(KEY, recordOf(KEY, 1));
   expectFailedAssertion(
-    () => assertMayStore(call, undefined, table, new PromisedBallots(false), undefined),
+    () =>
+      assertMayStore(call, undefined, table, new PromisedBallots(/* keyGroups */ false), undefined),
     'below a promised tombstone GC horizon',
   );
 });
 
 test('tombstone GC drops no intent and no value', () => {
   const fields = { version: ZERO_VERSION, tombstone: true, value: bytes('') };
+  // A plain tombstone may be dropped.
   assertMayDrop(encodeRecord(KEY, fields));
   for (const record of [encodeRecord(KEY, { ...fields, intent: KEY }), recordOf(KEY, 1)])
     expectFailedAssertion(() => assertMayDrop(record), 'tombstone GC would drop');
@@ -145,12 +152,15 @@ test('tombstone GC drops no intent and no value', () => {
 test('a snapshot is closed, completed and read in that order', async () => {
   const store = await createMemoryStoreOpener().open();
   const snapshot = new ReplicaSnapshot(
-    1,
-    [],
+    /* snapshotMs */ 1,
+    /* served */ [],
     () => store.view(),
-    () => Infinity,
-    false,
+    /* freeBytes */ () => Infinity,
+    /* keyGroups */ false,
   );
+  // `stopCollecting` closes the snapshot to late records: those written after it began, with
+  // earlier versions. `complete` then adds the collected ones. Each call below comes one step too
+  // early.
   await expect(snapshot.complete([], async () => ({ kind: 'aborted' }))).rejects.toThrow(
     'while more can arrive',
   );
@@ -161,11 +171,15 @@ test('a snapshot is closed, completed and read in that order', async () => {
 
 test('the membership state never goes back, and serves no partition that has not been copied', () => {
   const list = createInitialList({ members: [], replication: 1 });
+  // `places` has the state of each partition: `arriving` while it is being copied, and then `held`.
+  // `votes` has this node's Paxos ballots for the next member list.
   const current = { list, places: ['arriving'], votes: { promised: '2', accepted: '1' } } as const;
   const changing = (change: object) => () => assertMayFollow(current, { ...current, ...change });
+  // Another list needs a higher version.
   expectFailedAssertion(changing({ list: { ...list } }), 'would go back');
   expectFailedAssertion(changing({ votes: { promised: '1', accepted: '1' } }), 'taken back');
   expectFailedAssertion(changing({ votes: { promised: '2', accepted: '' } }), 'taken back');
+  // A copy must begin and end under the same member list.
   expectFailedAssertion(changing({ list: { ...list, version: 2 }, places: ['held'] }), 'filled');
   expect(changing({ places: ['held'] })).not.toThrow();
 });

@@ -2,6 +2,7 @@ import { expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { KeyFilter } from '../../../src/replica/cache/key-filter.js';
 
+/** The two hashes of a key that the Bloom filter takes, made with the seeds 1 and 2. */
 const hashesOf = (name: string) =>
   [hash32(Buffer.from(name), 1), hash32(Buffer.from(name), 2)] as const;
 

@@ -1,3 +1,8 @@
+// The key index keeps the header and the rounded size of records in memory, under a fingerprint of
+// their key. An *unindexed* key may be on disk, but the index does not have its header, for example
+// after an eviction. A Bloom filter tells such keys from absent ones. `recordOf(key, n)` builds a
+// record whose version has the time n, and `stampedAt` returns n.
+
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -73,6 +78,7 @@ test('after any operations, the index has the latest header of a key, or says th
           model.set(key, atMs);
         else if (step.action === 'markUnindexed') model.set(key, undefined);
         else if (step.action === 'remove') model.delete(key);
+        // A key that was just set is indexed, and no key of the model is reported as absent.
         if (step.action === 'set' && index.get(key) === undefined) return false;
         if (![...model.keys()].every((known) => index.mayHave(known))) return false;
       }
@@ -110,6 +116,7 @@ test('an index that shrinks forgets no key, and keeps the right headers of as ma
   for (const capacity of [20_000, 16_384, 16_383, 9_000, 4_096]) {
     index.shrink(filterBytes + 45 * capacity);
     for (const key of keys.slice(added, added + (added === 0 ? 20_000 : 1_000)))
+      // The nth key gets the time n.
       index.set(key, recordOf(key, ++added));
     const times = keys.map((key) => index.get(key)).map((header) => header && stampedAt(header));
     expect(times.every((atMs, i) => atMs === undefined || atMs === i + 1)).toBe(true);
@@ -167,7 +174,8 @@ test('the sums of a fingerprint are exact, even for the longest key', () => {
     );
     return fingerprint.parts[2] as number;
   };
-  // The third part is linear in the key, modulo its prime.
+  // The third part is linear in the key, modulo the prime 2^23 - 15. So changing the first byte has
+  // the same effect whatever the last byte is, unless a sum was rounded.
   const difference = partOf(1, 0) - partOf(0, 0) - (partOf(1, 0xff) - partOf(0, 0xff));
   expect(Math.abs(difference) % (2 ** 23 - 15)).toBe(0);
 });
@@ -181,15 +189,17 @@ test('a batch finds the headers and sizes that single lookups find', () => {
   const target = new Uint8Array(MAX_BATCH_KEYS * HEADER_BYTES);
   fc.assert(
     fc.property(fc.nat(keys.length), batch, (added, asked) => {
+      // Fewer than the keys, so that some are evicted.
       const index = createIndex(70);
       for (const [i, key] of keys.slice(0, added).entries())
         index.set(key, recordOf(key, i), 100 * (i + 1));
       const lookups = asked.map(({ key, isWanted }): HeaderLookup => ({
         key,
-        keyHash: hashKey(key, false),
+        keyHash: hashKey(key, /* keyGroups */ false),
         isWanted,
         size: 1,
       }));
+      // This overwrites each `size`: with undefined if the key is not wanted or not indexed.
       index.copyHeaders(lookups, new DataView(target.buffer));
       const headerAt = (i: number) => target.slice(i * HEADER_BYTES, (i + 1) * HEADER_BYTES);
       expect(lookups.map(({ size }, i) => size && [size, headerAt(i)])).toEqual(
@@ -206,6 +216,7 @@ test('a batch finds the headers and sizes that single lookups find', () => {
 test('many keys are set and found as if one by one, also while they evict each other', () => {
   const keys = [
     ...createKeys('key', 3 * MAX_BATCH_KEYS),
+    // Too long to be indexed.
     Buffer.concat([longestKey(), bytes('x')]),
   ];
   const groups = fc.array(fc.shuffledSubarray(keys), { maxLength: 5 });
@@ -216,6 +227,8 @@ test('many keys are set and found as if one by one, also while they evict each o
       for (const [atMs, group] of history.entries()) {
         const records = group.map((key) => recordOf(key, atMs));
         const wereIndexed = group.map((key) => index.recordSize(key) !== undefined);
+        // `setMany` returns by how much each record has shrunk, or undefined if its key was not
+        // indexed.
         expect(index.setMany(group, records).map((shrink) => shrink !== undefined)).toEqual(
           wereIndexed,
         );

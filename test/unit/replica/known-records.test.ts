@@ -1,5 +1,9 @@
 // Tests `KnownRecords`, the replica's in-memory view of its records. The tests play the part of the
 // group commit, and report batches that are never really written.
+//
+// `recordAt(n)` builds a record whose version has the time n. `keyStateOf(stored, winner)`
+// describes a write in which `winner` replaces `stored`. A reader notes `changeSeq` before it reads
+// the disk, and `isUnchanged` later tells whether its result is still current.
 
 import { describe, expect, test, vi } from 'vitest';
 import type { KeyHash } from '../../../src/core/cluster/key-groups.js';
@@ -136,27 +140,33 @@ describe('KnownRecords', () => {
   });
 
   test.each([
-    { rule: 'caches the record of a Paxos round', key: KEY, fields: PAXOS_FIELDS, isKept: true },
-    { rule: 'does not cache a plain write', key: KEY, fields: {}, isKept: false },
-    { rule: 'does not cache an intent', key: KEY, fields: intentFields(undefined), isKept: false },
+    { rule: 'caches the record of a Paxos round', key: KEY, fields: PAXOS_FIELDS, isCached: true },
+    { rule: 'does not cache a plain write', key: KEY, fields: {}, isCached: false },
+    {
+      rule: 'does not cache an intent',
+      key: KEY,
+      fields: intentFields(undefined),
+      isCached: false,
+    },
     {
       rule: 'does not cache a decision',
       key: decisionKey(KEY, at(1), false),
       fields: PAXOS_FIELDS,
-      isKept: false,
+      isCached: false,
     },
-  ])('$rule when it is written', async ({ key, fields, isKept }) => {
+  ])('$rule when it is written', async ({ key, fields, isCached }) => {
     const { known } = await createLoaded();
     const keyState = keyStateOf(undefined, recordAt(1, fields, key), key);
     commit(known, keyState);
-    expect(known.record(key, keyState.keyHash)).toEqual(isKept ? keyState.winner : undefined);
+    expect(known.record(key, keyState.keyHash)).toEqual(isCached ? keyState.winner : undefined);
   });
 
-  test('caches a record that was read only once, and caches the record that replaces it', async () => {
+  test('caches a record once however often it is read, and caches the record that replaces it', async () => {
     const { known } = await createLoaded();
     known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
     const first = known.record(KEY, KEY_HASH);
     known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
+    // The same offset in the cache shows that no second copy was made.
     expect([first, known.record(KEY, KEY_HASH)?.byteOffset]).toEqual([OLD, first?.byteOffset]);
     commit(known, keyStateOf(OLD, NEW));
     expect(known.record(KEY, KEY_HASH)).toEqual(NEW);
@@ -206,6 +216,8 @@ describe('KnownRecords', () => {
       commit(known, keyState);
       released.push(known.releasedBytes);
     }
+    // The first write shrinks a record, and the second grows it back. The third shrinks one of
+    // 3,000 bytes, and a new key changes nothing.
     const [all, some] = [large.length - NEW.length, 3_000 - NEW.length];
     expect(released).toEqual([all, 0, some, some]);
     known.onRemoved(KEY, KEY_HASH, headerOf(large));
@@ -221,6 +233,7 @@ describe('KnownRecords', () => {
       () => known.onRemoved(KEY, KEY_HASH, headerOf(open)),
     ]) {
       commit(known, keyStateOf(undefined, open));
+      // `known.open` lists the keys that have an intent.
       expect(known.open.size).toBe(1);
       end();
       expect(known.open.size).toBe(0);
@@ -241,6 +254,7 @@ test.each([
   async ({ names, start, end }) => {
     const { known } = await createLoaded();
     // The keys a to e have records of 400 bytes, f may have any, and x and y have none.
+    // The index rounds sizes up.
     for (const name of 'abcde') known.index.set(bytes(name), OLD, 399);
     known.index.markUnindexed(bytes('f'));
     const items = names.split('').map((name) => ({ key: bytes(name) }));
@@ -252,6 +266,9 @@ test.each([
 );
 
 describe('a read', () => {
+  // The index says that KEY has the record OLD, and the disk returns `found`. The checksum covers
+  // the key, so `damaged` fails it. `isHidden` means that a damaged file seems to hide the right
+  // record, which starts a check of the store's files.
   const damaged = recordAt(1, {}, bytes('another key'));
 
   test.each([
@@ -269,7 +286,7 @@ describe('a read', () => {
       isHidden: true,
     },
     {
-      rule: 'nothing shows that damage hides the record',
+      rule: 'no record shows that damage hides it',
       found: undefined,
       isTrusted: false,
       isHidden: true,
@@ -297,6 +314,7 @@ describe('a read', () => {
 });
 
 describe('when the disk may have changed,', () => {
+  // The replica tracks for how long a lock has been unchanged, and reports that as `lockAgeMs`.
   const lock = { ...PAXOS_FIELDS, value: bytes('{"holder":"a"}'), changed: at(1) };
   const EVENTS = {
     onCommitFailed(known: KnownRecords): void {
@@ -395,6 +413,7 @@ describe('the header that a read of the store expects', () => {
 
   test('is unknown for entries that are not records, and for unindexed keys', async () => {
     const { known } = await createWithRecord();
+    // A store key that begins with the byte 1 is metadata.
     expect(known.expectedHeader(Uint8Array.of(1, ...KEY))).toBeUndefined();
     known.invalidate(KEY, KEY_HASH);
     expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();

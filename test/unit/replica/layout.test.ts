@@ -1,3 +1,6 @@
+// The first byte of a store key is its *family*, such as metadata or records. A record's store key
+// continues with the user's key.
+
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { compareKeys } from '../../../src/core/scans/key-range.js';

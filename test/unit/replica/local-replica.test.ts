@@ -1,3 +1,8 @@
+// `recordOf(key, n)` builds a record whose version is n ms after the start of the virtual wall
+// clock, and `stampedAt` returns n. A *copy* is a record that repair brings. A scan takes two sets
+// of partitions, as bitmaps of 32 bytes: `partitions` to list, and `whole` for those whose values
+// it wants too. A page's `scannedTo` is the last key examined, unless the range has ended.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -72,6 +77,7 @@ describe('the request validation of a replica', () => {
   test('refuses a record that fails its checksum, or belongs to another key', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
     const flipped = Buffer.from(recordOf(KEY, 1));
+    // Flip a bit of the value, which follows the header of 25 bytes.
     flipped.writeUInt8(flipped.readUInt8(26) ^ 1, 26);
     const refusal = {
       kind: 'refused',
@@ -84,7 +90,7 @@ describe('the request validation of a replica', () => {
     expect(await readOne(node, KEY)).toEqual({ kind: 'absent' });
   });
 
-  test('refuses a write too far ahead, accepts the same record as a copy, and keeps its clock', async () => {
+  test('refuses a write too far ahead, and accepts the same record as a copy without advancing its clock', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
     // A replica accepts writes that are up to three times the maximum drift ahead.
     const farMs = 3 * MAX_DRIFT_MS + 1;
@@ -113,13 +119,13 @@ describe('the request validation of a replica', () => {
     const node = await openTestReplica(createMemoryStoreOpener(), {
       firstList: createInitialList(
         { members: [{ id: 'n1', address: '', zone: '' }], replication: 1 },
-        7,
+        /* version */ 7,
       ),
     });
     const old = { placementVersion: 6 };
     const apply = applyCall(KEY, recordOf(KEY, 1), old);
     const read = readCall(KEY, old);
-    node.replica.apply(apply, 0);
+    node.replica.apply(apply, /* slot */ 0);
     node.replica.read(read, 0, 'record');
     expect([...apply.answers, ...read.answers]).toEqual([]);
     await node.time.runReady();
@@ -186,6 +192,7 @@ describe('reads of a replica', () => {
     const disk = createFaultyDisk();
     const node = await openTestReplica(disk);
     await applyOne(node, KEY, recordOf(KEY, 1));
+    // The batch reaches the disk, but its commit does not resolve until `reportCommit`.
     const reportCommit = closeGate(disk, 'commitResultGate');
     const write = applyCall(KEY, recordOf(KEY, 2));
     node.replica.apply(write, 0);
@@ -213,10 +220,9 @@ describe('reads of a replica', () => {
 describe('scans of a replica', () => {
   test('return whole records or headers, as requested for each partition, and skip other partitions', async () => {
     const node = await openWithKeys(['a', 'b', 'c']);
-    const [a, b] = ['a', 'b'].map((key) => partitionOf(hashKey(bytes(key), false))) as [
-      number,
-      number,
-    ];
+    const [a, b] = ['a', 'b'].map((key) =>
+      partitionOf(hashKey(bytes(key), /* keyGroups */ false)),
+    ) as [number, number];
     const page = await scanPage(node, { partitions: bitmapOf(a, b), whole: bitmapOf(b) });
     expect(keysOf(page)).toEqual(['a', 'b']);
     expect(page.entries.map((entry) => entry.record.length > HEADER_BYTES)).toEqual([false, true]);
@@ -232,6 +238,7 @@ describe('scans of a replica', () => {
     const page = await scanPage(node, { whole: new Uint8Array(32) });
     expect(page.entries.map(({ record }) => [record.length, expiryOf(record)])).toEqual([
       [HEADER_BYTES, undefined],
+      // The expiry time takes 6 bytes.
       [HEADER_BYTES + 6, expiresAtMs],
     ]);
   });
@@ -283,6 +290,7 @@ describe('scans of a replica', () => {
         fc.integer({ min: 1, max: 9 }),
         fc.integer({ min: 1, max: 400 }),
         async (x, y, reverse, limit, maxBytes) => {
+          // An index past the last name gives a start after all keys, or an open end.
           let gte = bytes(names[Math.min(x, y)] ?? '9');
           let lt = bytes(names[Math.max(x, y)] ?? '');
           const upTo = lt.length === 0 ? bytes('~') : lt;
@@ -343,9 +351,11 @@ describe('scans of a replica', () => {
     expect(page.digest).toBeUndefined();
   });
 
-  test('are refused past their deadline, or with a partition set of the wrong size', async () => {
+  test('are refused past their deadline, with a partition set of the wrong size, or with a limit of 0', async () => {
     const node = await openWithKeys(['a']);
-    expect(await node.replica.scan(scanOf(), 0)).toMatchObject({ code: 'TIMED_OUT' });
+    expect(await node.replica.scan(scanOf(), /* deadlineMs */ 0)).toMatchObject({
+      code: 'TIMED_OUT',
+    });
     const bad = scanOf({ whole: new Uint8Array(31) });
     expect(await node.replica.scan(bad, Infinity)).toMatchObject({ code: 'INVALID_ARGUMENT' });
     expect(await node.replica.scan(scanOf({ limit: 0 }), Infinity)).toMatchObject({
@@ -376,7 +386,7 @@ describe('a replica', () => {
     const node = await openTestReplica(disk);
     const apply = applyCall(KEY, recordOf(KEY, 1));
     const read = readCall(bytes('none'));
-    node.replica.apply(apply, 0);
+    node.replica.apply(apply, /* slot */ 0);
     node.replica.read(read, 0, 'record');
     const closed = node.replica.close();
     expect(node.replica.close()).toBe(closed);

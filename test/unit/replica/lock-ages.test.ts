@@ -1,3 +1,7 @@
+// A replica measures for how long a lock has been unchanged, so that a waiter can tell when it has
+// expired without comparing clocks. A Paxos round may store a lock *again* with a new version but
+// the same `changed`, the version of its last change. The replica then reports the lock's age.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
@@ -19,7 +23,10 @@ import {
 const KEY = bytes('lock/jobs');
 const LOCK = '{"holder":"a","ttlMs":1000}';
 
-/** The record that a round stores at `atMs` after the start of the virtual wall clock. */
+/**
+ * The record that a round stores at `atMs` after the start of the virtual wall clock. Without
+ * `changed`, it is itself a change. An empty value makes a tombstone.
+ */
 function paxosRecord(key: Uint8Array, atMs: number, changed?: Version, value = LOCK): Uint8Array {
   return encodeRecord(key, {
     version: { wallMs: START_WALL_MS + atMs, logical: 0, writerHi: 2, writerLo: 2 },
@@ -37,7 +44,7 @@ describe('the age of a lock', () => {
         { arbitrary: fc.constantFrom('change', 'again', 'read'), weight: 9 },
         { arbitrary: fc.constantFrom('delete', 'restart'), weight: 1 },
       ),
-      at: fc.nat(3),
+      lock: fc.nat(3),
       afterMs: fc.nat(50),
     });
     await fc.assert(
@@ -52,24 +59,24 @@ describe('the age of a lock', () => {
           { record: Uint8Array; changed: Version; arrivedAtMs: number }
         >();
         let version = 0;
-        for (const { what, at, afterMs } of steps) {
+        for (const { what, lock, afterMs } of steps) {
           await time.advance(afterMs);
-          const key = bytes(`lock/${at}`);
-          const onDisk = disk.get(at);
+          const key = bytes(`lock/${lock}`);
+          const onDisk = disk.get(lock);
           if (what === 'restart') ages = new LockAges(time.clock, 2);
           if (what === 'read' && onDisk !== undefined) ages.onRead(key, onDisk.record);
           if (what === 'delete') {
-            disk.delete(at);
+            disk.delete(lock);
             expect(ages.onStored(key, paxosRecord(key, ++version, undefined, ''))).toBeUndefined();
           }
           if (what === 'change') {
             const record = paxosRecord(key, ++version);
-            disk.set(at, { record, changed: versionOf(record), arrivedAtMs: nowMs() });
+            disk.set(lock, { record, changed: versionOf(record), arrivedAtMs: nowMs() });
             expect(ages.onStored(key, record)).toBeUndefined();
           }
           if (what === 'again' && onDisk !== undefined) {
             const record = paxosRecord(key, ++version, onDisk.changed);
-            disk.set(at, { ...onDisk, record });
+            disk.set(lock, { ...onDisk, record });
             expect(ages.onStored(key, record) ?? 0).toBeLessThanOrEqual(
               nowMs() - onDisk.arrivedAtMs,
             );

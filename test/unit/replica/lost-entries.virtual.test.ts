@@ -4,6 +4,10 @@
 //
 // Each key is stored twice: with its record, and in the segment index. Either copy can name a key
 // whose other copy is lost.
+//
+// A start can correct one wrong byte in a block. With wider damage, each record that the block may
+// have held is replaced by a *placeholder*, which reads as corrupt until it is repaired. It wraps
+// the key's newest intact record, the *survivor*.
 
 import { readFile, writeFile } from 'node:fs/promises';
 import { beforeEach, describe, expect, test } from 'vitest';
@@ -33,7 +37,8 @@ import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 /** The keys are long, so that few of them share a block. */
 const KEYS = Array.from({ length: 60 }, (_, i) => Buffer.from(`${100 + i}`.padEnd(500, '.')));
 const KEY = KEYS[30] as Buffer;
-const indexEntryOf = (key: Uint8Array) => layout.segmentEntryKey(hashKey(key, false), key);
+const indexEntryOf = (key: Uint8Array) =>
+  layout.segmentEntryKey(hashKey(key, /* keyGroups */ false), key);
 const ENTRIES = KEYS.map(indexEntryOf).sort((a, b) => a.compare(b));
 const ENTRY = ENTRIES[30] as Buffer;
 
@@ -44,6 +49,7 @@ function recordOf(key: Uint8Array, nth: number): Buffer {
   return Buffer.from(encodeRecord(key, { version, tombstone: false, value }));
 }
 
+/** Fails the repair of blocks midway, as if the process were killed. */
 const interrupt = () => Promise.reject(new Error('killed'));
 
 let folder = '';
@@ -95,12 +101,13 @@ async function corruptAndOpen(keys: Uint8Array[], { isAlone = false, bytes = Inf
   };
 }
 
+/** The results of `corruptAndOpen` for a store that is complete, and for a new, empty one. */
 const KEPT = { isSetAside: false, records: KEYS.length, entries: KEYS.length };
 const SET_ASIDE = { isSetAside: true, records: 0, entries: 0 };
 
 beforeEach(async () => {
   folder = tempFolder();
-  const { store } = await open(true);
+  const { store } = await open(/* isAlone */ true);
   const batch = store.batch();
   for (const key of KEYS)
     batch.put(layout.recordKey(key), recordOf(key, 1)).put(indexEntryOf(key), layout.PRESENT);
@@ -151,10 +158,11 @@ describe('a block with both copies of a key', () => {
       await expect(createLevelStoreOpener(folder).repairBlocks?.(interrupt)).rejects.toThrow(
         'killed',
       );
-    const { store, servingState } = await open(false);
+    const { store, servingState } = await open(/* isAlone */ false);
     const found = await store.getMany([layout.recordKey(key), indexEntryOf(key)]);
     await store.close();
     expect(servingState.state).not.toBe('refilling');
+    // The value of an entry of the segment index is one byte.
     expect(found.map((value) => value?.length)).toEqual([recordOf(key, 1).length, 1]);
   });
 
@@ -185,6 +193,7 @@ test.each([
   'after a loss of %s, the store is set aside only if other nodes rely on this one',
   async (_, key, value) => {
     for (const isAlone of [true, false]) {
+      // Without a value, write another meta entry, whose block may also have held `key`.
       await writeTable((batch) => batch.put(value ? key : layout.metaKey('other'), value ?? KEY));
       expect(await corruptAndOpen([key], { isAlone })).toEqual(isAlone ? KEPT : SET_ASIDE);
     }
@@ -192,12 +201,13 @@ test.each([
 );
 
 test('a single node keeps its store if it loses the metadata of a start', async () => {
-  await (await open(true)).store.close();
+  await (await open(/* isAlone */ true)).store.close();
   await (await openLevelStore(folder)).close();
   expect(await corruptAndOpen([INCARNATION_KEY], { isAlone: true })).toEqual(KEPT);
 });
 
 describe('a lost sentinel', () => {
+  // The sentinel is a fixed entry without data, directly before the stages in the store.
   const { SENTINEL_KEY } = layout;
   const sentinel = seal(SENTINEL_KEY, Buffer.alloc(0));
 
@@ -221,6 +231,7 @@ describe('a lost sentinel', () => {
 });
 
 test('a node that began alone and was joined by others refuses to start if it has lost promises', async () => {
+  // A stored member list shows that others have joined, although the options say `isAlone`.
   await writeTable((batch) => batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, {})));
   const promises = sealPromises(7, [{ key: KEY, ballot: Buffer.alloc(16) }]);
   await writeTable((batch) => batch.put(layout.promisesKey(7), promises));
@@ -230,6 +241,7 @@ test('a node that began alone and was joined by others refuses to start if it ha
 });
 
 describe.each([
+  // The number selects the update's record from `recordOf`, which is compressible if it is odd.
   ['plain', 2],
   ['compressed', 3],
 ])('a %s block that holds a few updates of many older records', (_, nth) => {
@@ -250,7 +262,7 @@ describe.each([
     const table = await readFile(path);
     damage(table.subarray(block.offset, block.offset + block.length));
     await writeFile(path, table);
-    const { store } = await open(true);
+    const { store } = await open(/* isAlone */ true);
     const stored = (await store.getMany(all.map(layout.recordKey))) as Uint8Array[];
     await store.close();
     return all.flatMap((key, i) => {
@@ -281,7 +293,7 @@ describe.each([
     'keeps every older record as a survivor in its placeholder if it is overwritten with %i',
     async (byte) => {
       const refused = await refusedAfter((block) => block.fill(byte));
-      // The surplus are false positives of the Bloom filter.
+      // The table's Bloom filter says which keys the block may have held, and has false positives.
       expect(refused.length).toBeGreaterThan(updated.length);
       for (const { key, survivor } of refused) expect(survivor).toEqual(recordOf(key, 1));
     },

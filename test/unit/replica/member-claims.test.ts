@@ -1,3 +1,7 @@
+// Two processes may claim the same node id, for example if one was started on a copy of the folder.
+// n2 accepts a claim at once if it matches what n2 remembers. Otherwise it waits 2.5 s for the real
+// member to reconnect, and it accepts an outdated folder only from the member's own address.
+
 import { describe, expect, test } from 'vitest';
 import type { Peer, PingResponse } from '../../../src/io/messages/peer.js';
 import type { Introduction } from '../../../src/io/messages/peer-rpcs.js';
@@ -96,6 +100,7 @@ describe('a process with an old folder of a member', () => {
     [
       'a start before the last commit',
       1,
+      // The folder had only 9 commits when it was started, and its counter then jumped to 99.
       { commitCounter: 99, starts: [{ found: 9, commitCounter: 99 }] },
     ],
   ])(
@@ -116,6 +121,7 @@ describe('a process with an old folder of a member', () => {
     expect(n1.copies()).toEqual([]);
     await n1.claim('copy', 0, { address: 'old:1' });
     expect(n1.copies()).toEqual([{ nodeId: 'n1', address: 'old:1' }]);
+    // A refused process retries within 5 s, so it counts as gone after that.
     await n1.time.advance(6_000);
     expect(n1.copies()).toEqual([]);
   });

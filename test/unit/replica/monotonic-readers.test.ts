@@ -29,6 +29,9 @@ const RANGES: readonly Partial<ReplicaScan>[] = [
   { reverse: true },
   { gte: bytes('k2'), limit: 4 },
 ];
+/**
+ * Where the disk can be blocked: before a commit, before its result, and before a read's result.
+ */
 const GATES = ['commitGate', 'commitResultGate', 'readResultGate'] as const;
 
 /** Returns the keys that a page has examined: those of its range, up to where it ended. */
@@ -75,7 +78,8 @@ test('no reader of a replica sees older data than a reader that was answered bef
       const roll = random.fraction();
       if (roll < 0.15) {
         const call = applyCall(key, recordOf(key, step), {}, ({ kind }) => {
-          if (kind === 'applied' || kind === 'kept') observe('write', name, step, 0);
+          // Once a write is acknowledged, later readers must see at least that write.
+          if (kind === 'applied' || kind === 'kept') observe('write', name, step, /* minimum */ 0);
         });
         replica.apply(call, 0);
       } else if (roll < 0.35) {
@@ -85,7 +89,7 @@ test('no reader of a replica sees older data than a reader that was answered bef
           ...readCall(key),
           onRead: (_slot, answer) => {
             if (answer.kind === 'found') observe('read', name, stampedAt(answer.header), minimum);
-            else if (answer.kind === 'absent') observe('read', name, 0, minimum);
+            else if (answer.kind === 'absent') observe('read', name, /* write */ 0, minimum);
           },
         };
         replica.read(call, 0, part);
@@ -112,17 +116,19 @@ test('no reader of a replica sees older data than a reader that was answered bef
         if (closedGates.has(gate)) openGate(gate);
         else closedGates.set(gate, closeGate(disk, gate));
       } else if (roll < 0.86) {
+        // Only every third history has failed commits. Their batch is on disk ('written') or not.
         if (seed % 3 === 0) disk.failNextCommit = random.fraction() < 0.5 ? 'written' : 'lost';
       } else if (roll < 0.87) {
         pending.push(
           replica.sweeper
-            .sweep(partitionOf(hashKey(key, false)), PLAIN_SWEEP)
+            .sweep(partitionOf(hashKey(key, /* keyGroups */ false)), PLAIN_SWEEP)
             .catch(() => undefined),
         );
       } else if (roll < 0.88) await time.advance(1_100);
       if (random.fraction() < 0.6) await time.runReady();
     }
     for (const gate of GATES) openGate(gate);
+    // Long enough for the store to be reopened, and for all calls to end.
     await time.advance(5_000);
     await Promise.all(pending);
     expect(problems).toEqual([]);

@@ -1,3 +1,6 @@
+// A node remembers the latest incarnation and commit counter of each other node. All memories here
+// are those of n1. `isAhead(remembered, reported)` means that the other node has lost writes.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareIncarnations, nextIncarnation } from '../../../src/core/cluster/incarnation.js';
@@ -54,7 +57,7 @@ describe('the memory of peers', () => {
     );
   });
 
-  test('has a version that grows with each later incarnation, and tells whose it was', () => {
+  test('has a version that grows with each later incarnation, and tells at which version each peer changed', () => {
     fc.assert(
       fc.property(observations, (observed) => {
         const memory = new PeerMemory('n1');
@@ -66,7 +69,8 @@ describe('the memory of peers', () => {
           memory.learn(...observation);
           expect(memory.version).toBe(version + (isLater ? 1 : 0));
           if (isLater) expect(memory.changedAt(id)).toBe(memory.version);
-          // The same object until its content changes.
+          // `known` lists the incarnations of all peers.
+          // It is the same object until its content changes.
           if (before !== undefined && !isLater) expect(memory.known).toBe(known);
         }
       }),

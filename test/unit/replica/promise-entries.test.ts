@@ -1,5 +1,8 @@
 // Paxos promises are stored in *entries*, each with the promises of one commit. A promise is *live*
 // until a record or a horizon reaches its ballot. Entries with few live promises are rewritten.
+//
+// `raise` makes a promise, and `entries.write` adds the new ones to a batch. `ballotAt(n)` and
+// `recordOf(key, n)` have the same version. The `false` that many calls take turns key groups off.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -63,10 +66,13 @@ describe('entries of promises', () => {
           expect(size).toBeLessThanOrEqual(2 * promises.size + allowance);
           expect(sizes.length).toBeLessThanOrEqual(promises.size);
         };
+        // A commit has at most 40 new promises.
         await expectBoundedSize(RECENT_ENTRIES * 40);
         // After a restart, no entry is exempt.
         await restart();
         await expectBoundedSize(0);
+        // Make the exempt entries hold one promise each, and then end nine in ten abandoned
+        // promises.
         for (let i = 0; i < RECENT_ENTRIES; i++) {
           promises.raise(
             bytes(`key ${next}`),
@@ -100,18 +106,22 @@ describe('entries of promises', () => {
   test('restore the highest promise of each key at a start, with its in-doubt flag', () => {
     const [key] = KEYS as [Buffer];
     const keyHash = hashKey(key, false);
+    const IN_DOUBT = true;
     const entry = (number: number, atMs: number, isInDoubt: boolean) => {
       return { number, size: 1, promises: [{ key, ballot: ballotAt(atMs), isInDoubt }] };
     };
-    const risen = new PromisedBallots(false, [entry(1, 10, true), entry(2, 20, false)]);
+    const risen = new PromisedBallots(false, [entry(1, 10, IN_DOUBT), entry(2, 20, !IN_DOUBT)]);
     expect([timeOfBallot(risen.of(key, keyHash)), risen.checkNotInDoubt({ key, keyHash })]).toEqual(
       [20, undefined],
     );
-    const fallen = new PromisedBallots(false, [entry(1, 20, true), entry(2, 10, false)]);
+    const fallen = new PromisedBallots(false, [entry(1, 20, IN_DOUBT), entry(2, 10, !IN_DOUBT)]);
     expect(timeOfBallot(fallen.of(key, keyHash))).toBe(20);
     expect(fallen.checkNotInDoubt({ key, keyHash })).toMatchObject({ kind: 'refused' });
-    // A key in doubt needs a round at once.
-    expect([risen.collectUnsettled(1).length, fallen.collectUnsettled(1).length]).toEqual([0, 1]);
+    // A key in doubt needs a round at once, so `collectUnsettled` lists it.
+    expect([
+      risen.collectUnsettled(/* limit */ 1).length,
+      fallen.collectUnsettled(/* limit */ 1).length,
+    ]).toEqual([0, 1]);
   });
 
   test('are all found again if one commit has more promises than fit into an entry', async () => {
@@ -123,6 +133,7 @@ describe('entries of promises', () => {
     promises.entries.write(batch);
     await batch.commit({ sync: true });
     const entries = await loadPromises(store, [], false);
+    // An entry takes at most 1,024 promises.
     expect(entries.map(({ size }) => size)).toEqual([1_024, 1_024, 52]);
     const after = new PromisedBallots(false, entries);
     expect(keys.every((key) => after.of(key, hashKey(key, false)) !== undefined)).toBe(true);
@@ -132,6 +143,7 @@ describe('entries of promises', () => {
     const store = await createMemoryStoreOpener().open();
     const [reached, belowHorizon, live, damaged] = KEYS as [Buffer, Buffer, Buffer, Buffer];
     const promises = KEYS.map((key) => ({ key, ballot: ballotAt(10) }));
+    // A record that fails its checksum ends no promise.
     const broken = Buffer.from(recordOf(damaged, 10));
     broken[broken.length - 1] = 0xff;
     await store

@@ -1,5 +1,10 @@
 // Property tests of the Paxos promises on disk. They run random sequences of prepares, accepts,
 // horizons, data loss, failed commits and crashes against one replica.
+//
+// `ballotAt(n)` and `recordOf(key, n)` have the same version. A promise *ends* when the key's
+// record or its committed horizon reaches the ballot. A fault makes the next commit report an
+// error, with its batch `written` or `lost`, or makes the next `put` into a batch throw. Promises
+// are stored in *entries*, which `entriesIn` lists.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -30,7 +35,7 @@ function prepareCall(key: Uint8Array, atMs: number): TestPrepare {
   const answers: PrepareResponse[] = [];
   return {
     key,
-    keyHash: hashKey(key, false),
+    keyHash: hashKey(key, /* keyGroups */ false),
     ballot: ballotAt(atMs),
     above: none,
     known: none,
@@ -42,6 +47,7 @@ function prepareCall(key: Uint8Array, atMs: number): TestPrepare {
   };
 }
 
+/** Opens a replica, and advances the clock so that the horizons of the tests lie in the past. */
 async function open(disk: FaultyDisk): Promise<TestReplica> {
   const node = await openTestReplica(disk, { horizonLagMs: 0 });
   await node.time.advance(10_000);
@@ -265,12 +271,14 @@ describe('promises on disk', () => {
         async (events) => {
           const run = await Run.begin();
           for (const event of events) await run.play(event);
+          // Ballots have times up to 60, so records at 100 end all promises.
           run.repairDisk();
           await run.node.time.advance(10_000);
           for (const key of KEYS) {
             const applied = await applyOne(run.node, key, recordOf(key, 100), { source: 'accept' });
             expect(applied).toMatchObject({ kind: 'applied' });
           }
+          // One more commit deletes the entries of the promises that have just ended.
           const last = bytes('last');
           await applyOne(run.node, last, recordOf(last, 1));
           expect(run.node.replica.promises.size).toBe(0);
@@ -289,6 +297,7 @@ describe('promises on disk', () => {
       await prepareOne(node, key, ballotAt(10));
       disk.failNextCommit = fault;
       expect(await prepareOne(node, key, ballotAt(20))).toMatchObject({ code: 'STORE_FAILED' });
+      // Further commits, which write the pending promise and delete outdated entries.
       for (const ms of [1, 2, 3]) await applyOne(node, other, recordOf(other, ms));
       await crash(disk);
       const after = await open(disk);
@@ -327,6 +336,7 @@ describe('promises on disk', () => {
     const first = prepareCall(key, 10);
     node.replica.prepare(first, 0);
     await node.time.runReady();
+    // Block all further commits.
     closeGate(disk);
     const second = prepareCall(key, 20);
     node.replica.prepare(second, 0);

@@ -1,3 +1,9 @@
+// Tests a replica as a Paxos acceptor. `ballotAt(n)` and `recordOf(key, n)` have the same version,
+// n ms after the start of the virtual wall clock. A record comes from a client's `write`, a Paxos
+// `accept`, or a `copy` by repair. `kept` means that the record on disk is at least as new. In a
+// prepare, `known` is the header of a record that the coordinator has, and `above` is the version
+// that another replica has told it to exceed.
+
 import { describe, expect, test } from 'vitest';
 import { nextVersion } from '../../../src/core/clocks/hlc.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
@@ -24,6 +30,9 @@ const SOURCES: readonly ApplySource[] = ['write', 'accept', 'copy'];
 /** Ballot leases end at multiples of LEASE_MS, so a whole lease begins here. */
 const LEASE_START_MS = Math.ceil(START_WALL_MS / LEASE_MS) * LEASE_MS;
 
+/**
+ * Builds a version. `writerLo` identifies its writer: 1 holds the ballot leases, and 2 is a rival.
+ */
 const at = (wallMs: number, writerLo = 1): Version => ({
   wallMs,
   logical: 0,
@@ -116,7 +125,7 @@ describe('a promised ballot', () => {
     expect(await prepareOne(node, KEY, ballotAt(10))).toEqual({ kind: 'promised', record });
   });
 
-  test('survives crashes until a record at or above it is on disk', async () => {
+  test('survives restarts until a record at or above it is on disk', async () => {
     const disk = createMemoryStoreOpener();
     const before = await openTestReplica(disk);
     await prepareOne(before, KEY, ballotAt(10));
@@ -140,6 +149,7 @@ describe('a ballot far ahead of the clock', () => {
     const farMs = 60_000;
     expect(await prepareOne(node, KEY, ballotAt(farMs))).toMatchObject({ code: 'CLOCK_DRIFT' });
     await applyOne(node, KEY, recordOf(KEY, farMs), { source: 'copy' });
+    // A ballot may be 1 ms above the key's record or promise, but not 2 ms.
     expect(await prepareOne(node, KEY, ballotAt(farMs + 1))).toMatchObject({ kind: 'promised' });
     expect(await prepareOne(node, KEY, ballotAt(farMs + 2))).toMatchObject({ kind: 'promised' });
     expect(await prepareOne(node, KEY, ballotAt(farMs + 4))).toMatchObject({ code: 'CLOCK_DRIFT' });
@@ -169,6 +179,7 @@ describe('a replica that has lost its data', () => {
     promiseTransfer.suspend();
     const copy = await applyOne(rebuilt, KEY, recordOf(KEY, 5), { source: 'copy' });
     expect(copy).toEqual({ kind: 'applied' });
+    // Fetch the promises of all partitions, for the keys after 'a'.
     const partitions = new Uint8Array(32).fill(0xff);
     const response = await source.replica.callRpc(
       'promises',
@@ -205,14 +216,14 @@ describe('a record with a ballot lease', () => {
 
   test('reserves all ballots until the end of its lease for its writer', async () => {
     for (const source of SOURCES) {
-      const node = await openWithProposal(true);
+      const node = await openWithProposal(/* leased */ true);
       const others = await applyOne(node, KEY, proposal(at(lastLeasedMs, 2)), { source });
       expect(others).toMatchObject({ kind: 'refused', code: 'REFUSED' });
       expect(promisedAt(others)).toBe(lastLeasedMs - START_WALL_MS);
       const own = proposal(at(LEASE_START_MS + 2));
       expect(await applyOne(node, KEY, own, { source })).toEqual({ kind: 'applied' });
     }
-    const node = await openWithProposal(true);
+    const node = await openWithProposal(/* leased */ true);
     expect(promisedAt(await prepareOne(node, KEY, encodeVersion(at(lastLeasedMs, 2))))).toBe(
       lastLeasedMs - START_WALL_MS,
     );
@@ -222,7 +233,7 @@ describe('a record with a ballot lease', () => {
   });
 
   test('refuses plain writes during its lease, even with a stamp of its writer', async () => {
-    const node = await openWithProposal(true);
+    const node = await openWithProposal(/* leased */ true);
     const plain = encodeRecord(KEY, {
       version: at(lastLeasedMs),
       tombstone: false,
@@ -234,7 +245,7 @@ describe('a record with a ballot lease', () => {
   test('from a clock far ahead still allows the first ballot after its lease', async () => {
     const node = await openTestReplica(createMemoryStoreOpener());
     const farMs = LEASE_START_MS + 100 * LEASE_MS;
-    await applyOne(node, KEY, proposal(at(farMs + 1), true), { source: 'copy' });
+    await applyOne(node, KEY, proposal(at(farMs + 1), /* leased */ true), { source: 'copy' });
     const preempted = await prepareOne(node, KEY, encodeVersion(at(farMs + 2, 2)));
     const { promised } = preempted as { promised: Uint8Array };
     const next = nextVersion(readVersion(promised, 0), 0, { hi: 2, lo: 2 });
@@ -243,14 +254,16 @@ describe('a record with a ballot lease', () => {
 
   test('allows ballots after its lease, and a record without a lease reserves none', async () => {
     const next = at(lastLeasedMs + 1, 2);
-    expect(await prepareOne(await openWithProposal(true), KEY, encodeVersion(next))).toMatchObject({
+    expect(
+      await prepareOne(await openWithProposal(/* leased */ true), KEY, encodeVersion(next)),
+    ).toMatchObject({
       kind: 'promised',
-      record: proposal(leasedAt, true),
+      record: proposal(leasedAt, /* leased */ true),
     });
-    expect(await applyOne(await openWithProposal(true), KEY, proposal(next))).toEqual({
+    expect(await applyOne(await openWithProposal(/* leased */ true), KEY, proposal(next))).toEqual({
       kind: 'applied',
     });
-    const unleased = await openWithProposal(false);
+    const unleased = await openWithProposal(/* leased */ false);
     const write = encodeRecord(KEY, {
       version: at(LEASE_START_MS + 2, 2),
       tombstone: false,

@@ -1,3 +1,6 @@
+// `maxReads` limits the concurrent reads of the store, and `fitsCache` says whether a read of these
+// keys may use LevelDB's block cache. Both go by the record sizes in the key index.
+
 import { expect, test } from 'vitest';
 import { MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
 import { KeyIndex } from '../../../src/replica/cache/key-index.js';
@@ -18,7 +21,9 @@ test('a large value lowers the number of concurrent reads, but keeps no small va
   expect([maxReads(), fitInCache('small', 'unindexed')]).toEqual([12, true]);
 
   indexRecord('large', 2 ** 20);
+  // Each read may now hold a block of 1 MiB, and the smallest memory plan has room for four.
   expect(maxReads()).toBe(4);
   expect([fitInCache('small'), fitsCache([metaKey('any')])]).toEqual([true, true]);
+  // A key that is not in the index may be large too.
   expect([fitInCache('small', 'large'), fitInCache('unindexed')]).toEqual([false, false]);
 });

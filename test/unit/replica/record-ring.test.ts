@@ -1,10 +1,16 @@
+// The record cache is a ring buffer in which new records overwrite the oldest. `find` takes a
+// record's header and returns its position, and `get` returns the record at a position. The last
+// argument of `add` and `replace` is the number of keys in the store: the ring starts at no more
+// than 8 MiB, and grows toward the size in its constructor only if it cannot hold a record per key.
+
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { NOT_CACHED, RecordRing } from '../../../src/replica/cache/record-ring.js';
 import { bytes, recordOf } from './fixtures.js';
 
 const MIB = 1024 * 1024;
-const recordAt = (atMs: number, length: number) => recordOf(bytes('k'), atMs, 'v'.repeat(length));
+const recordAt = (atMs: number, valueBytes: number) =>
+  recordOf(bytes('k'), atMs, 'v'.repeat(valueBytes));
 
 test('a cached record stays unchanged until it is evicted, and the newest is found by its header', () => {
   const lengths = fc.array(fc.integer({ min: 0, max: 60 }), { maxLength: 60 });
@@ -73,10 +79,12 @@ test.each([
   ['grows for many keys', 5_000, true],
 ])('the ring %s', (_, keys, grows) => {
   const ring = new RecordRing(64 * MIB);
+  // 20 MB of records: more than the initial ring, and less than its maximum.
   const records = Array.from({ length: 5_000 }, (__, i) => recordAt(i, 4_000));
   ring.add(records[0] as Uint8Array, keys);
   const firstPlace = ring.find(records[0] as Uint8Array);
   for (const record of [...records, ...records]) ring.add(record, keys);
   expect(records.every((record) => ring.find(record) !== NOT_CACHED)).toBe(grows);
+  // In both cases, the first position is no longer valid.
   expect(ring.get(firstPlace)).toBeUndefined();
 });

@@ -8,6 +8,11 @@ import { RoundsModel, type Defect } from './rounds-model.js';
 
 const SEED = 20_240_519;
 
+/**
+ * `begin` starts an append, after the clock has advanced by `aheadMs`. `deliver` delivers a message
+ * `times` times, and `lost` loses its response. `copy` repairs one replica from another. `which`
+ * picks a pending message, or the replica to crash.
+ */
 type Step =
   | { readonly kind: 'begin'; readonly coordinator: number; readonly aheadMs: number }
   | {
@@ -95,13 +100,14 @@ describe('rounds of one key', () => {
       }),
       { seed: SEED, numRuns: 200 },
     );
-    // Make sure that the run was not empty.
+    // Make sure that the runs were not empty: many appends have completed.
     expect(chosen).toBeGreaterThan(500);
   });
 
   test.each<Defect>(['a crash loses promises', 'accepts ignore promises', 'promises count twice'])(
     'fail the check with the planted defect that %s',
     (defect) => {
+      // Disable the product's own assertions, so that the model must find the defect.
       letDefectPassAssertions();
       const found = fc.check(
         fc.property(steps, (history) => {

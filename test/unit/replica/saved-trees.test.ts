@@ -1,5 +1,9 @@
 // A clean stop saves the Merkle trees, so that the next start need not rebuild them from all
 // records.
+//
+// `treesOnDisk` computes the expected trees from the records. `TREES_KEY` is the entry that lists
+// the saved trees, so damaging it forces a rebuild. A rebuild is part of the index load, which
+// waits for `indexLoadGate`.
 
 import { describe, expect, test } from 'vitest';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
@@ -13,6 +17,10 @@ import { crash, recordFor, summarizeTrees, treesOnDisk } from './tree-fixtures.j
 const KINDS = ['put', 'delete', 'expire'];
 const KEYS = Array.from({ length: 30 }, (_, i) => bytes(`key/${i}`));
 
+/**
+ * Writes each key: a value, a tombstone or a value that expires. `atMs` varies the kinds and
+ * versions.
+ */
 function fill({ replica }: TestReplica, atMs: number): void {
   KEYS.forEach((key, i) => {
     const kind = KINDS[(i + atMs) % KINDS.length] as string;
@@ -61,6 +69,7 @@ describe('the trees after a restart', () => {
       summarizeTrees(await treesOnDisk(disk.store)),
     );
     const partition = partitionOf(hashKey(KEYS[1] as Buffer, false));
+    // KEYS[1] expires, and the time from which tombstone GC may drop it was saved too.
     expect(node.replica.trees.dropTimes(partition).earliestMs).toBeLessThan(Infinity);
   });
 
@@ -135,6 +144,7 @@ test('a damaged record is left out of rebuilt trees, and its key is remembered',
   expect(node.replica.trees.totals().records).toBe(KEYS.length - 1);
   expect(node.replica.corruptKeys.map((one) => Buffer.from(one.key))).toEqual([key]);
   expect(await node.replica.status()).toMatchObject({ treesReady: true, corruptKeys: 1 });
+  // The damaged record is still on disk.
   const cursor = disk.store.cursor(ALL_RECORDS);
   expect(await cursor.next(100)).toHaveLength(KEYS.length);
 });

@@ -13,6 +13,10 @@ function createHarness() {
   const begun: string[] = [];
   const answers: string[] = [];
   const ends: (() => void)[] = [];
+  /**
+   * Requests a page of `limit` keys. Its name goes to `begun` when it starts, and to `answers` with
+   * its result.
+   */
   const request = (name: string, limit = 50, deadlineMs = Infinity): void => {
     const work = (): Promise<ReplicaPage> => {
       begun.push(name);
@@ -75,7 +79,7 @@ describe('scans of a replica', () => {
   test('count by their limit, so that large pages fill the queue sooner', async () => {
     const scans = createHarness();
     // 38 pages that cost 1,050 each leave room for a cost of 100.
-    scans.requestMany(MAX_IN_FLIGHT + 38, 1, 1_000);
+    scans.requestMany(MAX_IN_FLIGHT + 38, /* from */ 1, /* limit */ 1_000);
     await scans.runReady();
     expect(scans.answers).toEqual([]);
     scans.request('large', 1_000);
@@ -87,8 +91,8 @@ describe('scans of a replica', () => {
   test('are refused without any work if their deadline passes while they wait', async () => {
     const scans = createHarness();
     scans.requestMany(MAX_IN_FLIGHT);
-    scans.request('late', 50, scans.time.clock.monotonicMs() + 10);
-    scans.request('later', 50, scans.time.clock.monotonicMs() + 1_000);
+    scans.request('late', /* limit */ 50, scans.time.clock.monotonicMs() + 10);
+    scans.request('later', /* limit */ 50, scans.time.clock.monotonicMs() + 1_000);
     await scans.time.advance(20);
     await scans.endOne();
     expect(scans.answers).toEqual(['s1 page', 'late TIMED_OUT']);

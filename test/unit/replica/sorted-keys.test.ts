@@ -1,3 +1,7 @@
+// `SortedKeys` caches the keys of scanned ranges in *blocks*, each with all keys of a part of the
+// key space. A *gap* is a part that no block has. `load` fills the first gap of a range from disk,
+// and `read` returns keys from one block. An empty `lt` means no upper bound.
+
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { SortedKeys, type KeyRange } from '../../../src/replica/cache/sorted-keys.js';
@@ -5,6 +9,7 @@ import { bytes } from './fixtures.js';
 
 const text = (key: Uint8Array) => Buffer.from(key).toString();
 
+/** Builds the range from `gte` up to, but without, `lt`. */
 function rangeOf(gte: string, lt = '', reverse = false): KeyRange {
   return { gte: bytes(gte), lt: bytes(lt), reverse };
 }
@@ -123,6 +128,7 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
     ),
     { seed: 1, numRuns: 100 },
   );
+  // Make sure that the runs did read from blocks.
   expect(listed).toBeGreaterThan(1_000);
 });
 
@@ -132,6 +138,7 @@ test('a full cache drops a block that no scan has read', async () => {
   const disk = ['a', 'b', 'c'];
   const isLoaded = (key: string) => sorted.read(rangeOf(key), 1) !== undefined;
   for (const key of ['a', 'b']) await load(sorted, disk, rangeOf(key), 1);
+  // The cache is full from here on. `isLoaded('a')` reads the block of 'a', so that 'b' is dropped.
   maxBytes = sorted.bytes;
   expect([isLoaded('a'), sorted.hasCapacity]).toEqual([true, false]);
   await load(sorted, disk, rangeOf('c'), 1);
@@ -149,13 +156,15 @@ test('a range that is written but no longer scanned gives up its memory', async 
 test('a range that is scanned while it grows stays in memory, in blocks of bounded size', async () => {
   const sorted = new SortedKeys(() => Infinity);
   await load(sorted, [], rangeOf(''), 1);
+  // Multiplying by 37 shuffles the numbers.
   const disk = Array.from({ length: 100 }, (_, i) => `${(i * 37) % 100}`.padEnd(1_000, '.'));
   for (const key of disk) {
     readAll(sorted, rangeOf(''));
     sorted.add(bytes(key));
   }
-  const { keys, rest, reads } = readAll(sorted, rangeOf('', '', true));
+  const { keys, rest, reads } = readAll(sorted, rangeOf('', '', /* reverse */ true));
   expect([keys, rest]).toEqual([disk.sort().reverse(), undefined]);
+  // Each read takes one block, so the 100 KB of keys were split.
   expect(reads).toBeGreaterThan(3);
 });
 
@@ -172,6 +181,7 @@ test.each([
   }
   const { keys, reads } = readAll(sorted, rangeOf('stream/1001'), Infinity);
   expect(keys).toEqual(disk.slice(1));
+  // The 500 loads have left at most three blocks, with little overhead for keys of 11 bytes.
   expect(reads).toBeLessThanOrEqual(3);
   expect(sorted.bytes).toBeLessThan(40 * disk.length);
 });
@@ -180,6 +190,7 @@ test('blocks that lose most of their keys shrink to the memory of one block with
   const [sorted, fresh] = [new SortedKeys(() => Infinity), new SortedKeys(() => Infinity)];
   const kept = Array.from({ length: 20 }, (_, i) => `${10 + i}`);
   const removed = kept.map((key) => key.padEnd(4_090, '.'));
+  // Load two keys at a time until no gap is left.
   for (let rest; (rest = readAll(sorted, rangeOf('')).rest);)
     await load(sorted, [...kept, ...removed], rest, 2);
   for (const key of removed) sorted.remove(bytes(key));
@@ -192,6 +203,7 @@ test('the emptied blocks of a queue become one', async () => {
   const sorted = new SortedKeys(() => Infinity);
   const disk = Array.from({ length: 20 }, (_, i) => `job/${10 + i}`.padEnd(1_000, '.'));
   const queue = rangeOf('job/');
+  // Load three keys at a time, which makes seven blocks.
   for (let rest; (rest = readAll(sorted, queue).rest);) await load(sorted, disk, rest, 3);
   expect(readAll(sorted, queue)).toEqual({ keys: disk, reads: 7 });
   for (const key of disk) sorted.remove(bytes(key));

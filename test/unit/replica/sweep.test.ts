@@ -1,5 +1,11 @@
 // Tests the background work that checks a replica's disk: sweeps of one partition, the repair of a
 // damaged record, and the full check of `kvctl verify --deep`.
+//
+// A sweep removes the records for which its option `drop` returns true. As it calls `drop` for each
+// record, some tests use that to act in the middle of a sweep. Its result counts as `differing` the
+// segments whose digest disagrees with the disk although no record is damaged. An *unindexed* key
+// is one whose header the replica does not have in memory. The `indexLoadGate` blocks the load of
+// that index, and with it the rebuild of the trees.
 
 import { EventEmitter, once } from 'node:events';
 import { describe, expect, test, vi } from 'vitest';
@@ -29,7 +35,7 @@ const SEGMENT_FAMILY = 5;
 
 /** 700 keys of one partition, not sorted by segment. A sweep needs several steps for them. */
 const KEYS = Array.from({ length: 200_000 }, (_, i) => bytes(`key/${i}`))
-  .filter((key) => partitionOf(hashKey(key, false)) === PARTITION)
+  .filter((key) => partitionOf(hashKey(key, /* keyGroups */ false)) === PARTITION)
   .slice(0, 700);
 const [KEY, OTHER, THIRD] = KEYS as [Buffer, Buffer, Buffer];
 
@@ -65,6 +71,7 @@ function editDisk(disk: FaultyDisk, key: Uint8Array, value: Uint8Array | undefin
 
 async function damage(disk: FaultyDisk, key: Buffer): Promise<void> {
   const record = Buffer.from((await disk.store.get(recordKey(key))) ?? []);
+  // Any bit would do: the record then fails its checksum.
   record.writeUInt8(record.readUInt8(12) ^ 1, 12);
   await editDisk(disk, recordKey(key), record);
 }
@@ -120,7 +127,8 @@ describe('a sweep', () => {
   test('removes the chosen records with everything that belongs to them, and counts the rest', async () => {
     const { disk, node } = await openFilled(KEYS);
     const counts = () => node.replica.trees.counts(PARTITION);
-    // The first tombstone has the time 3, and the first expiring record expires at 40.
+    // `earliestMs` is when tombstone GC could first drop a record. The clock starts at a whole
+    // second. The first tombstone has the time 3, and the first expiring record expires at 40.
     expect(node.replica.trees.dropTimes(PARTITION).earliestMs % 1_000).toBe(3);
     expect(await sweep(node, { drop: isTombstone })).toMatchObject({ records: 525, dropped: 175 });
     expect(counts()).toMatchObject({ records: 525, tombstones: 0, expiring: 175 });
@@ -137,6 +145,7 @@ describe('a sweep', () => {
     const { disk, node } = await openFilled(KEYS.slice(0, 600));
     let written = 0;
     const drop = (record: Uint8Array): boolean => {
+      // For each record that the sweep visits, write another key. The stride of 131 scatters them.
       const key = KEYS[(written * 131) % KEYS.length] as Buffer;
       const kind = kindOf(written);
       written += 1;
@@ -188,6 +197,7 @@ describe('a sweep', () => {
     let seen = 0;
     const drop = (): boolean => {
       seen += 1;
+      // Midway, a commit fails. The replica then reopens its store and rebuilds the trees.
       if (seen !== 300) return false;
       disk.failNextCommit = 'lost';
       node.replica.apply(applyCall(OTHER, recordFor({ key: OTHER, atMs: 1_000, kind: 'put' })), 0);
@@ -216,6 +226,7 @@ describe('a sweep', () => {
       recordFor({ key: unknownKey, atMs: 1, kind: 'put' }),
     );
     const found = await sweep(node);
+    // KEY, OTHER and THIRD. The sweep cannot see `unknownKey`, which the segment index lacks.
     expect(found?.differing).toBe(3);
     const rebuilt = node.replica.sweeper.rebuild(PLAIN_SWEEP.signal);
     await node.time.runReady();
@@ -223,6 +234,7 @@ describe('a sweep', () => {
     expect(node.replica.trees.ready).toBe(true);
     await expectAllAgree(disk, node);
     expect(await sweep(node)).toMatchObject({ records: 20, differing: 0 });
+    // A scrub pass has 256 partitions, and two sweeps have run.
     expect(await node.replica.status()).toMatchObject({ treesDiffered: 3, scrubPasses: 2 / 256 });
   });
 
@@ -271,6 +283,7 @@ describe('a sweep', () => {
       .finally(() => {
         isSwept = true;
       });
+    // The first step takes a minute. The pause after a step is still at most half a second.
     await node.time.advance(60_000);
     disk.commitGate = undefined;
     slow.emit('over');
@@ -326,6 +339,7 @@ describe('a damaged record', () => {
       await expectAllAgree(disk, node);
       expect(await applyOne(node, KEY, newer)).toEqual({ kind: 'applied' });
       await expectAllAgree(disk, node);
+      // `mended` counts the repaired records.
       expect(await node.replica.status()).toMatchObject({ corruptKeys: 0, mended: 1 });
     },
   );
@@ -378,6 +392,8 @@ describe('a check of the disk', () => {
     const [get, getMany] = [store.get.bind(store), store.getMany.bind(store)];
     const earlier = recordFor({ key: KEY, atMs: 0, kind: 'put' });
     const isStale = (storeKey: Uint8Array) => recordKey(KEY).equals(storeKey);
+    // Point reads of KEY return an older record than the scan. OTHER really changes between the
+    // two.
     vi.spyOn(store, 'get').mockImplementation(async (key) => (isStale(key) ? earlier : get(key)));
     vi.spyOn(store, 'getMany').mockImplementation(async (keys) => {
       await editDisk(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 99, kind: 'put' }));

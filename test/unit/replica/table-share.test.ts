@@ -1,3 +1,6 @@
+// LevelDB needs memory for each of its table files. `TableShare` takes that memory from the key
+// index.
+
 import { expect, test, vi } from 'vitest';
 import { MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
 import { silentLog } from '../../../src/io/ports/log.js';

@@ -1,5 +1,9 @@
 // Tests the responding side of anti-entropy. A node that compares trees with the replica holds a
 // lease of one second after each step, during which other nodes get the response `busy`.
+//
+// The replica is n1. A comparison descends in three RPCs: `digests` of partitions, digests of
+// `segments`, and the `keys` of segments. `combined` is the caller's digest of all its partitions.
+// In a reply with keys, `listed` says how many of the requested segments it covers.
 
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
@@ -25,7 +29,7 @@ const PARTITION = 7;
 const OTHER_DIGEST = new Uint8Array(8).fill(1);
 
 const KEYS = Array.from({ length: 100_000 }, (_, i) => bytes(`key/${i}`)).filter(
-  (key) => partitionOf(hashKey(key, false)) === PARTITION,
+  (key) => partitionOf(hashKey(key, /* keyGroups */ false)) === PARTITION,
 );
 
 async function callRpc<K extends RpcKind>(
@@ -121,6 +125,7 @@ describe('a replica that another node compares with', () => {
     await fill(node, KEYS.slice(0, 5));
     const endFirst = node.replica.treeRpcs.beginOwnComparison();
     const endSecond = node.replica.treeRpcs.beginOwnComparison();
+    // Ending the first comparison twice must not end the second.
     endFirst();
     endFirst();
     expect(await requestDigests(node, 'n2')).toMatchObject({ busy: true });
@@ -230,6 +235,7 @@ describe('the keys of segments', () => {
       replies += 1;
     }
     expect(listed.size).toBe(long.length);
+    // The partition has over 200 keys of 4,000 bytes.
     expect(replies).toBeGreaterThan(4);
   });
 

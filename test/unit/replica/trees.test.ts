@@ -1,3 +1,7 @@
+// Tests the Merkle trees, one per partition. `treesOnDisk` computes the expected trees from the
+// records. `recordFor` with the kind `expire` builds a value that expires at ten times its `atMs`.
+// `trees.replace(keyHash, old, new)` accounts for a change of a record.
+
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
@@ -30,6 +34,8 @@ describe('the trees of a replica', () => {
       },
       {
         weight: 1,
+        // 'lost' and 'written' fail the next commit, and say what becomes of its batch. 'finish
+        // load' unblocks the index load, which rebuilds the trees after a crash.
         arbitrary: fc.record({ kind: fc.constantFrom('crash', 'finish load', 'lost', 'written') }),
       },
     );
@@ -56,6 +62,7 @@ describe('the trees of a replica', () => {
               await node.time.runReady();
               break;
             case 'crash':
+              // Let the store be reopened first, if a commit has failed.
               await node.time.advance(5_000);
               await crash(disk);
               // The next steps run while the index load has its snapshot, but has not read from it
@@ -79,7 +86,7 @@ describe('the trees of a replica', () => {
     );
   });
 
-  test('are equal on two replicas exactly if their records are equal', async () => {
+  test('are equal on two replicas exactly if their records are equal, in whatever order they were written', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(write), fc.array(write), async (some, others) => {
         const storeAndRead = async (writes: typeof some) => {
@@ -92,7 +99,7 @@ describe('the trees of a replica', () => {
         };
         const one = await storeAndRead(some);
         const other = await storeAndRead(others);
-        const same = await storeAndRead([...some, ...others].toReversed());
+        const reversed = await storeAndRead([...some, ...others].toReversed());
         const both = await storeAndRead([...some, ...others]);
         const differs =
           Buffer.compare(
@@ -101,7 +108,7 @@ describe('the trees of a replica', () => {
           ) !== 0;
         expect(differs).toBe(JSON.stringify(one.records) !== JSON.stringify(other.records));
         expect(both.trees.combinedDigest(ALL_PARTITIONS)).toEqual(
-          same.trees.combinedDigest(ALL_PARTITIONS),
+          reversed.trees.combinedDigest(ALL_PARTITIONS),
         );
       }),
       { seed: 12, numRuns: 40 },
@@ -129,7 +136,7 @@ describe('the trees of a replica', () => {
     const trees = new Trees();
     trees.markReady();
     const key = bytes('key');
-    const keyHash = hashKey(key, false);
+    const keyHash = hashKey(key, /* keyGroups */ false);
     const partition = partitionOf(keyHash);
     const earliestDropMs = () => trees.dropTimes(partition).earliestMs;
     expect(earliestDropMs()).toBe(Infinity);
@@ -137,6 +144,7 @@ describe('the trees of a replica', () => {
     const expiring = recordFor({ key, atMs: 7, kind: 'expire' });
     trees.replace(keyHash, undefined, gone);
     expect(earliestDropMs()).toBe(START_WALL_MS + 5);
+    // The time may stay too early as long as any record can be dropped.
     trees.replace(keyHash, gone, expiring);
     expect(earliestDropMs()).toBe(START_WALL_MS + 5);
     trees.replace(keyHash, expiring, recordFor({ key, atMs: 8, kind: 'put' }));

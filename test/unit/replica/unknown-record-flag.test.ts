@@ -11,10 +11,11 @@ test('a replica refuses a record with a flag of a later release, and treats a st
   const later = Buffer.from(recordOf(key, 2));
   // The flags follow the checksum. Set one that this release does not know, and fix the checksum.
   later[DIGEST_BYTES] = 64;
-  writeHash64(later, DIGEST_BYTES, hashKey(key, false), later, 0);
+  writeHash64(later, DIGEST_BYTES, hashKey(key, /* keyGroups */ false), later, 0);
   const disk = createFaultyDisk();
   const before = await openTestReplica(disk);
   expect(await applyOne(before, key, later)).toMatchObject({ kind: 'refused' });
+  // Store a valid record, and replace it on disk with the one from the later release.
   await applyOne(before, key, recordOf(key, 1));
   await disk.store.batch().put(recordKey(key), later).commit({ sync: true });
   await closeReplica(before);

@@ -2,9 +2,12 @@ import { expect, test } from 'vitest';
 import { fillFrame, type QueuedResponse } from '../../../src/wire/channel/response-frames.js';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 
+/**
+ * Fills one frame with as many of the responses as fit, and returns the buffers that would be sent.
+ */
 function piecesOf(answers: readonly QueuedResponse[]): Uint8Array[] {
   const frame = new FrameWriter();
-  fillFrame(frame, answers, 0);
+  fillFrame(frame, answers, /* first */ 0);
   return frame.toGrpcChunks();
 }
 

@@ -1,3 +1,11 @@
+// Similar writes that the SDK sends together share one call message, a *batch*. The message has the
+// first write, and its body (`v1.More`) has the keys and records of the further ones, which take
+// the following ids. A response with `more: n` also answers the next n ids.
+//
+// The raw server sends only what a test gives it. The fake node is a real server whose coordinator
+// keeps records in a map, and leaves calls unanswered while `hold` is set. The last argument of
+// `recordOf` is the time of the version.
+
 import { Client, credentials } from '@grpc/grpc-js';
 import fc from 'fast-check';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
@@ -40,11 +48,11 @@ class Put implements NodeCall {
 
   constructor(
     name: string,
-    { timeoutMs = 5_000, ...said }: Partial<CallOptions & { timeoutMs: number }> = {},
+    { timeoutMs = 5_000, ...options }: Partial<CallOptions & { timeoutMs: number }> = {},
   ) {
     this.key = text(name);
     this.record = recordOf(name, `value of ${name}`, 5);
-    this.options = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM', ...said };
+    this.options = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM', ...options };
     this.timeoutMs = timeoutMs;
   }
 
@@ -74,6 +82,7 @@ describe('the further writes of a batch frame', () => {
       fc.property(fc.array(fc.record({ key: bytes, record: bytes })), (writes) => {
         const rest = new BatchTail();
         for (const write of writes) rest.add({ frameBytes: 1 } as OutgoingCall, write);
+        // Leave a byte on either side, to test writing at an offset.
         const out = Buffer.alloc(rest.length + 2);
         rest.writeTo(out, 1);
         const generated = v1.More.encode({
@@ -86,7 +95,7 @@ describe('the further writes of a batch frame', () => {
   });
 });
 
-describe('the writes of one turn', () => {
+describe('the writes of one event loop turn', () => {
   let server: RawServer;
   let link: Link;
 
@@ -104,6 +113,7 @@ describe('the writes of one turn', () => {
     server.frames.length = 0;
   });
 
+  /** Sends the puts in one event loop turn, and returns how many of them each message has. */
   async function sentTogether(...puts: readonly Put[]): Promise<number[]> {
     stoppedAtMs = systemClock.monotonicMs();
     for (const put of puts) link.send(put);
@@ -126,6 +136,7 @@ describe('the writes of one turn', () => {
   });
 
   test('keep about the timeout of their callers, and never get more', async () => {
+    // A put joins the previous message only if that shortens its timeout by at most 10 ms.
     const timeouts = [9_000, 8_000, 9_000, 7_000, 7_000, 7_100];
     const sizes = await sentTogether(...timeouts.map((timeoutMs) => new Put('a', { timeoutMs })));
     expect(sizes.slice(0, 3)).toEqual([1, 1, 1]);
@@ -135,11 +146,12 @@ describe('the writes of one turn', () => {
     expect(calls.every((call) => call.timeoutMs <= (timeouts[call.id - first] ?? 0))).toBe(true);
   });
 
-  test('each get an answer, and one message may answer many', async () => {
+  test('are answered and cancelled by their own ids, and one message may answer many', async () => {
     const puts = ['a', 'b', 'c', 'd'].map((name) => new Put(name));
     await sentTogether(...puts);
     const [{ id } = { id: 0 }] = server.calls();
     const shadowingHeader = headerOf(recordOf('c', 'newer', 9));
+    // 'c' is shadowed, one response answers both 'a' and 'b', and 'd' stays unanswered.
     server.answer({ id: id + 2, header: shadowingHeader }, { id, more: 1 });
     await until(() => puts.slice(0, 3).every(isAnswered));
     expect(puts.map(({ answer }) => answer?.shadowingHeader)).toEqual([
@@ -209,6 +221,7 @@ describe('a node', () => {
   });
 
   test('may answer cancelled calls together with others', async () => {
+    // This link allows two calls in flight. The next call must succeed after both were cancelled.
     const few = createGrpcLinker({
       clock: systemClock,
       timers: systemTimers,

@@ -1,6 +1,12 @@
 // How a node's gRPC server keeps calls within its memory budget. The server is real, and the
 // coordinator is a fake that can hold calls unanswered. The stored key `large` has a value of
 // `VALUE_BYTES`, and the small gets use the one-byte key `k`.
+//
+// The budget has two parts: `callBytes` for running calls, of which one connection may take
+// `connectionBytes`, and `bufferBytes` for data that is being received or sent. `memoryWaits`
+// counts the calls that had to wait. `open` opens a channel that reads its responses, and
+// `openHttp2` a connection that reads nothing unless the test does. A successful call has the code
+// `undefined`.
 
 import { EventEmitter, once } from 'node:events';
 import { constants, createServer } from 'node:http2';
@@ -27,6 +33,7 @@ const putOf = (id: number) => ({ ...getOf(id), kind: v1.CallKind.CALL_PUT, recor
 const idsTo = (count: number) => Array.from({ length: count }, (_, i) => i + 1);
 const codesOf = ({ answers }: RawChannel) => answers.map(({ code }) => codeFromWire(code));
 
+/** Counts the answered calls. A response also answers the `more` calls that follow its own. */
 const answered = ({ answers }: RawChannel) => answers.reduce((n, { more }) => n + 1 + more, 0);
 
 /** Record sizes that know the size of `large` in advance. */
@@ -96,6 +103,7 @@ test('a call that is cancelled or times out while it waits is answered, and neve
   const { coordinator, open } = await startNode();
   coordinator.hold = true;
   const channel = open();
+  // The connection may run two of these, so 3 and 4 wait.
   send(channel, getOf(1), getOf(2), getOf(3), { ...getOf(4), timeoutMs: 1 });
   const cancel = new FrameWriter();
   cancel.addCancelledIds([3]);
@@ -123,6 +131,7 @@ test.each([
   }
   expect(new Set(codesOf(channel))).toEqual(new Set([undefined]));
   expect(server.budgets().memoryWaits).toBe(memoryWaits);
+  // The eight blocked connections, and the one that was served.
   expect(server.clients()).toHaveLength(9);
   for (const { session } of blocked) session.destroy();
   await until(isBudgetEmpty);
@@ -133,6 +142,8 @@ test('when buffers are full, channels that make no progress are evicted, and a s
   const upload = frameOf(putOf(1));
   const slow = openHttp2().channel(upload.subarray(0, 1_000));
   const blocked = idsTo(100).map(openHttp2);
+  // Each of 100 connections sends all but the last byte of a put, and the buffers hold only 80.
+  // Meanwhile, the slow upload sends one byte per connection.
   for (const [i, connection] of blocked.entries()) {
     slow.write(upload.subarray(1_000 + i, 1_001 + i));
     await new Promise(
@@ -167,7 +178,8 @@ test('unary calls whose responses are not read delay only their own connection',
   for (const _ of idsTo(20)) get(blocked);
   // Two of the 20 calls fit the connection's limit.
   await until(() => server.budgets().memoryWaits >= 18);
-  expect(await statusOf(get(openHttp2()))).toBe(0);
+  expect(await statusOf(get(openHttp2()))).toBe(status.OK);
+  // Those two, and the call of the other connection.
   expect(coordinator.executed).toHaveLength(3);
   blocked.session.destroy();
   await until(isBudgetEmpty);
@@ -192,6 +204,8 @@ test('a watch that has waited long for its page gets a new timeout if it is repe
   const watch = { kind: v1.CallKind.CALL_CHANGES, body, timeoutMs: 60_000 };
   send(channel, ...idsTo(20).map((id) => ({ ...watch, id })));
   await until(() => reads === 20);
+  // Pass the timeout of 60 s. Then all 20 pages arrive at once, and those that do not fit are read
+  // again.
   const laterMs = systemClock.monotonicMs() + 61_000;
   const clock = vi.spyOn(systemClock, 'monotonicMs').mockReturnValue(laterMs);
   onTestFinished(() => clock.mockRestore());
@@ -245,11 +259,12 @@ test('large unary requests that end while they wait leave nothing behind', async
     call.write(bytes);
     return call;
   };
+  // Three unfinished uploads take all the room for large requests, so that the later ones wait.
   const ahead = idsTo(3).map(() => begin(UNARY_PUT.subarray(0, 100)));
-  const given = idsTo(2).map(() => begin(UNARY_PUT.subarray(0, 30_000)));
+  const abandoned = idsTo(2).map(() => begin(UNARY_PUT.subarray(0, 30_000)));
   await until(() => server.budgets().memoryWaits === 2);
-  given[0]?.close(constants.NGHTTP2_CANCEL);
-  given[1]?.close(constants.NGHTTP2_NO_ERROR);
+  abandoned[0]?.close(constants.NGHTTP2_CANCEL);
+  abandoned[1]?.close(constants.NGHTTP2_NO_ERROR);
   const late = begin(UNARY_PUT, { 'grpc-timeout': '100m' }).end();
   expect(await statusOf(late)).toBe(status.DEADLINE_EXCEEDED);
   for (const call of ahead) call.close(constants.NGHTTP2_CANCEL);
@@ -263,7 +278,7 @@ test('a connection with too many large unary requests is refused, while other co
   const calls = idsTo(160).map(() => slow.call(KV_SERVICE.put.path));
   for (const call of calls) call.write(UNARY_PUT.subarray(0, 100));
   expect(await Promise.race(calls.map(statusOf))).toBe(status.RESOURCE_EXHAUSTED);
-  expect(await statusOf(openHttp2().call(KV_SERVICE.put.path).end(UNARY_PUT))).toBe(0);
+  expect(await statusOf(openHttp2().call(KV_SERVICE.put.path).end(UNARY_PUT))).toBe(status.OK);
   slow.session.destroy();
   await until(isBudgetEmpty);
 });

@@ -15,8 +15,10 @@ const steps = fc.array(
     id: fc.oneof(
       { weight: 8, arbitrary: fc.constant('next' as const) },
       { weight: 1, arbitrary: fc.integer({ min: 1, max: 0xffff_ffff }) },
+      // These ids collide in the table, which has at most 65,536 slots.
       { weight: 1, arbitrary: fc.integer({ min: 1, max: 40 }).map((n) => n * 65_536) },
     ),
+    // Picks a call to remove after this step, if any.
     gone: fc.option(fc.nat(), { nil: undefined, freq: 3 }),
   }),
   { maxLength: 400 },
@@ -58,6 +60,7 @@ describe('calls by id', () => {
 
   test('are listed in the order of their ids', () => {
     const calls = new CallsById<Numbered>();
+    // The calls 1 to 10 stay for good, and otherwise only the latest 290.
     for (let id = 1; id <= 5_000; id++) {
       calls.add({ id });
       if (id > 300) calls.delete(id - 290);

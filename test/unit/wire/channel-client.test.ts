@@ -20,6 +20,12 @@ import { KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { text, until } from '../../support/fake-node.js';
 import { startRawServer, type RawServer, type RawServerOptions } from './raw-server.js';
 
+const GRPC_UNAVAILABLE = 14;
+
+/**
+ * A get that records how it ends. Its key sets its size. In a failure, `sent` means that the server
+ * may have received the call.
+ */
 class TestCall extends OutgoingCall {
   answer: v1.Answer | undefined;
   failure:
@@ -52,6 +58,7 @@ class TestCall extends OutgoingCall {
   }
 }
 
+/** An open channel. `states` collects its changes of state, beginning with 'open'. */
 interface Opened {
   readonly channel: ChannelClient;
   readonly server: RawServer;
@@ -136,10 +143,10 @@ describe('calls on a channel', () => {
   test('a single call shares its frame with calls from the same callback and its promises', async () => {
     const { channel, server } = await open({ echo: true });
     const calls = [new TestCall(), new TestCall()] as const;
-    const kept = Promise.resolve();
+    const resolved = Promise.resolve();
     systemTimers.turn(() => {
       channel.send(calls[0]);
-      void kept.then(() => channel.send(calls[1]));
+      void resolved.then(() => channel.send(calls[1]));
     });
     await until(allSettled(calls));
     expect(server.frames.length).toBe(2);
@@ -193,7 +200,7 @@ describe('calls on a channel', () => {
 
   test('a call that times out fails as sent, and a late response is ignored', async () => {
     const { channel, server } = await open();
-    const late = new TestCall(text('k'), 30);
+    const late = new TestCall(text('k'), /* timeoutMs */ 30);
     const patient = new TestCall();
     channel.send(late);
     channel.send(patient);
@@ -256,7 +263,7 @@ describe('a channel whose stream applies backpressure', () => {
     // together.
     const calls = sendAll(channel, 60, () => new TestCall(new Uint8Array(1_000_000)));
     await until(() => calls.filter((call) => call.written).length >= 1);
-    stream?.emit('error', { code: 14, details: 'broken on purpose' });
+    stream?.emit('error', { code: GRPC_UNAVAILABLE, details: 'broken on purpose' });
     await until(allSettled(calls));
     const unsent = calls.filter((call) => call.failure?.sent === false);
     const sent = calls.filter((call) => call.failure?.sent === true);
@@ -291,7 +298,7 @@ describe('calls that time out in the queue during backpressure', () => {
     }
     const waves = 30;
     for (let wave = 1; wave <= waves; wave++) {
-      for (let i = 0; i < 500; i++) channel.send(new Countable(text('k'), 1));
+      for (let i = 0; i < 500; i++) channel.send(new Countable(text('k'), /* timeoutMs */ 1));
       await until(() => ended === wave * 500);
     }
     // Of 15,000 calls, the queue may keep about 1,024 finished ones, plus two for each call in
@@ -306,7 +313,7 @@ describe('a channel', () => {
     const { channel, server, states } = await open();
     const calls = sendAll(channel, 5);
     await until(() => server.calls().length === 5);
-    server.streams[0]?.emit('error', { code: 14, details: 'broken on purpose' });
+    server.streams[0]?.emit('error', { code: GRPC_UNAVAILABLE, details: 'broken on purpose' });
     await until(allSettled(calls));
     expect(calls.every((call) => call.failure?.sent === true)).toBe(true);
     expect(states.at(1)).toMatchObject({ kind: 'closed', code: 'UNAVAILABLE', fatal: false });
@@ -320,6 +327,7 @@ describe('a channel', () => {
   });
 
   test('refuses calls as not sent while it is down', async () => {
+    // Nothing listens on this port.
     const { channel } = connect('127.0.0.1:1');
     const early = new TestCall();
     channel.send(early);
@@ -370,6 +378,7 @@ describe('a channel', () => {
     closers.push(() => void stopped.close());
     const timers: Timers = {
       ...systemTimers,
+      // Shortens the timeouts of each attempt.
       after: (delayMs, action) => systemTimers.after(delayMs > 2_000 ? 30 : delayMs, action),
     };
     connect(`127.0.0.1:${(stopped.address() as AddressInfo).port}`, { timers });
@@ -389,6 +398,7 @@ describe('a channel', () => {
     const call = new TestCall();
     channel.send(call);
     await until(() => server.calls().length === 1);
+    // The tag of a response, and a length that is cut off.
     server.streams[0]?.write(Buffer.from([0x12, 0xff, 0xff]));
     await until(() => call.hasEnded);
     expect(call.failure).toMatchObject({ code: 'UNAVAILABLE', sent: true });
@@ -399,7 +409,7 @@ describe('a channel', () => {
     const { channel, server } = await open();
     const [call] = sendAll(channel, 1, () => new TestCall(text('k'), 600_000));
     await until(() => server.calls().length === 1);
-    await Promise.all([channel.close(600_000), channel.close(0)]);
+    await Promise.all([channel.close(/* graceMs */ 600_000), channel.close(/* graceMs */ 0)]);
     await until(() => call?.failure?.sent === true);
   });
 

@@ -1,3 +1,8 @@
+// A `ChannelLedger` charges a channel's memory to the node's budget: running calls as *work* bytes,
+// and partial frames, waiting calls and unwritten responses as *buffer* bytes. A completed call
+// keeps its bytes until the next flush. `flow` says whether the server is reading the channel. When
+// buffers are full, the budget evicts a channel, which closes it.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ByteBudget } from '../../../src/core/byte-budget.js';
@@ -31,6 +36,7 @@ function receive(ledger: ChannelLedger, bytes: number): LedgerEntry {
   return call;
 }
 
+/** Receives a call, and runs it or lets it wait for memory. */
 function admit(ledger: ChannelLedger, bytes: number): LedgerEntry {
   const call = receive(ledger, bytes);
   if (ledger.canRun(bytes)) ledger.run(call, bytes);
@@ -47,13 +53,14 @@ function openChannel(budget: ByteBudget) {
   const completeOne = (state: LedgerEntry['state'], bytes: number): void => {
     const call = calls.find((one) => one.state === state);
     if (call === undefined) return;
+    // A call whose response does not fit waits for memory, and runs again.
     if (state === 'waiting' || ledger.canKeep(call, bytes)) ledger.complete(call, bytes);
     else ledger.wait(call, () => ledger.run(call, bytes));
   };
   return {
     ledger,
     call: (bytes: number) => calls.push(admit(ledger, bytes)),
-    part: (bytes: number) => ledger.setPartialFrame(bytes),
+    partialFrame: (bytes: number) => ledger.setPartialFrame(bytes),
     respond: (bytes: number) => completeOne('running', bytes),
     cancel: () => completeOne('waiting', 0),
     flush: (bytes: number) => ledger.flush(() => (frames.push(bytes), ledger.startWrite(bytes))),
@@ -66,7 +73,16 @@ describe('the ledger of a channel', () => {
   test('releases every byte and starts every call, whatever happened before', () => {
     const step = fc.tuple(
       fc.nat(2),
-      fc.constantFrom('call', 'call', 'part', 'respond', 'cancel', 'flush', 'written', 'flow'),
+      fc.constantFrom(
+        'call',
+        'call',
+        'partialFrame',
+        'respond',
+        'cancel',
+        'flush',
+        'written',
+        'flow',
+      ),
       // Sizes around the 1 KiB up to which calls never wait, and below and above the budget.
       fc.constantFrom(0, 1_024, 1_025, 70_000, 500_000),
     );
@@ -80,7 +96,7 @@ describe('the ledger of a channel', () => {
           for (const [index, action, bytes] of steps) channels[index]?.[action](bytes);
           // Drain: each round completes one more call of every channel.
           for (let round = 0; round <= steps.length; round++) {
-            for (const action of ['part', 'respond', 'flush', 'written', 'flow'] as const)
+            for (const action of ['partialFrame', 'respond', 'flush', 'written', 'flow'] as const)
               for (const channel of channels) channel[action](0);
           }
           expect([budget.workBytes, budget.bufferBytes]).toEqual([0, 0]);
@@ -106,7 +122,7 @@ describe('the ledger of a channel', () => {
     expect(calls.map(({ state }) => state)).toEqual(['running', 'waiting']);
   });
 
-  /** Each adds a quarter of its limit, and returns the function that removes it. */
+  /** Each adds a quarter of the limit that it is named for, and returns the function that removes it. */
   const QUARTERS: Record<string, (ledger: ChannelLedger) => () => void> = {
     calls(ledger) {
       const calls = Array.from({ length: PAUSE_AT_CALLS / 4 }, () => receive(ledger, 0));
@@ -127,6 +143,7 @@ describe('the ledger of a channel', () => {
     (_, add) => {
       const ledger = openLedger();
       const removals = [add(ledger), add(ledger), add(ledger)];
+      // The ledger holds 3, 4, 3, 2 and 1 quarters of the limit.
       const flows = [() => {}, () => add(ledger), ...removals].map((change) => {
         change();
         ledger.updateFlow();

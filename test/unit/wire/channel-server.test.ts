@@ -1,5 +1,8 @@
 // The server side of a channel. Most tests send raw frames to a real gRPC server whose coordinator
 // is a fake that can hold calls unanswered. Tests that need exact timing use `openChannel` instead.
+//
+// `greet` sends the hello, `send` one frame of calls, and `endOf` waits for the error that ends a
+// channel. A successful call has the code `undefined`, and the gRPC status 0 is OK.
 
 import { once } from 'node:events';
 import { connect } from 'node:http2';
@@ -7,6 +10,7 @@ import { connect as connectTcp } from 'node:net';
 import { Client, credentials } from '@grpc/grpc-js';
 import { service as healthService } from 'grpc-health-check';
 import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest';
+import { HEADER_BYTES } from '../../../src/core/records/record.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
 import type { CallSource, ChannelHost } from '../../../src/wire/channel/channel-host.js';
@@ -37,6 +41,7 @@ import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { NO_SIZES } from '../../support/record-sizes.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 
+/** Waits for the end of the current callback, which is before the end of the event loop turn. */
 const callbackEnd = (): Promise<void> =>
   new Promise((resolve) => systemTimers.afterCallback(resolve));
 
@@ -126,6 +131,7 @@ describe('a channel of a node', () => {
   });
 
   test('survives a stream whose connection is closed already', () => {
+    // This imitates the internals of a grpc-js call whose HTTP/2 session is gone.
     const gone = { call: { nextCall: { stream: { session: undefined } } } };
     expect(() => widenReceiveWindow(gone)).not.toThrow();
   });
@@ -141,7 +147,7 @@ describe('a channel of a node', () => {
     expect(channel.frames.length).toBe(2);
     expect(
       channel.answers.every(
-        ({ code, record }) => codeFromWire(code) === undefined && record.length > 25,
+        ({ code, record }) => codeFromWire(code) === undefined && record.length > HEADER_BYTES,
       ),
     ).toBe(true);
     channel.stream.end();
@@ -203,6 +209,10 @@ describe('a channel of a node', () => {
     const frame = new FrameWriter();
     frame.addCall({ ...GET, id: 1 });
     const message = Buffer.concat(frame.toGrpcChunks());
+    /**
+     * Receives these parts of frames, fires the timers, and counts the frames that the server sends
+     * to show that it is still receiving.
+     */
     const reportsAfter = (...parts: Uint8Array[]): number => {
       written.length = due.length = 0;
       parts.forEach(receive);
@@ -211,6 +221,7 @@ describe('a channel of a node', () => {
     };
 
     const [head, tail] = [message.subarray(0, 6), message.subarray(6)];
+    // The frame that started the timer has completed, and only the next one is partial.
     expect(reportsAfter(head, tail, head)).toBe(0);
     expect(reportsAfter(tail.subarray(0, 1))).toBe(1);
   });
@@ -237,6 +248,7 @@ describe('a channel of a node', () => {
     send(channel, { ...GET, id: 1 }, { ...GET, id: 2 });
     await until(() => node.coordinator.held.length === 2);
     const frame = new FrameWriter();
+    // The unknown id 99 is ignored.
     frame.addCancelledIds([1, 99]);
     channel.stream.write(frame.finish());
     await until(() => channel.answers.length === 1);
@@ -248,6 +260,7 @@ describe('a channel of a node', () => {
   test('refuses malformed calls without affecting the others in their frame', async () => {
     const channel = openRaw(client);
     greet(channel);
+    // Call 2 is only for replicas, and only call 9 is valid.
     const bad: v1.Call.$Properties[] = [
       { id: 1, kind: 77 as v1.CallKind },
       { id: 2, kind: v1.CallKind.CALL_APPLY },
@@ -293,9 +306,12 @@ describe('a channel of a node', () => {
     const channel = openRaw(client);
     greet(channel);
     const count = 20_000;
-    const frameOf = 1_000;
-    for (let first = 1; first <= count; first += frameOf) {
-      send(channel, ...Array.from({ length: frameOf }, (_, i) => ({ ...GET, id: first + i })));
+    const callsPerFrame = 1_000;
+    for (let first = 1; first <= count; first += callsPerFrame) {
+      send(
+        channel,
+        ...Array.from({ length: callsPerFrame }, (_, i) => ({ ...GET, id: first + i })),
+      );
     }
     // The server pauses at 8,192 calls (`PAUSE_AT_CALLS`).
     await until(() => node.coordinator.held.length >= 8_192);

@@ -1,3 +1,7 @@
+// Tests a channel's attempts to connect. The lookup of the name may take 30 s, the dial 5 s and the
+// greeting 5 s. The pause between attempts is at most 2 s. `states` gets an entry per failed
+// attempt.
+
 import { spawn } from 'node:child_process';
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import dns from 'node:dns';
@@ -52,6 +56,7 @@ async function portThatDrops(): Promise<number> {
   const child = spawn(process.execPath, ['-e', code], { stdio: ['ignore', 'pipe', 'ignore'] });
   onTestFinished(() => void child.kill('SIGKILL'));
   await once(child.stdout, 'data');
+  // With a backlog of 1, Linux queues two connections.
   for (let i = 0; i < 2; i++) {
     const filler = connect(port, '127.0.0.1').on('error', () => {});
     onTestFinished(() => void filler.destroy());
@@ -83,12 +88,14 @@ test('attempts to reach a frozen node leave no socket and no connection in memor
   for (let attempts = 1; attempts <= 10; attempts++) {
     await eventually('it dials', () => accepted >= attempts);
     expect(sockets.filter(({ destroyed }) => !destroyed).length).toBeLessThanOrEqual(1);
+    // The timeout of the greeting, and the longest pause.
     await time.advance(7_000);
   }
   await eventually('sockets close', () => sockets.slice(0, -1).every(({ closed }) => closed));
   sockets.length = 0;
   await eventually(
     'they are collected',
+    // Not one for each of the ten attempts.
     () => queryObjects(NodeConnection, { format: 'count' }) <= before + 2,
   );
 });
@@ -108,6 +115,7 @@ test.runIf(process.platform === 'linux')(
     onTestFinished(() => lookup.mockRestore());
     const { time, sockets, channel } = channelTo(`nodes.invalid:${port}`, { fraction: () => 0 });
     await eventually('it dials', () => sockets.length === 1);
+    // After this delay, the next address is dialed in parallel.
     await time.advance(250);
     await eventually('it is open', () => channel.open);
     expect(sockets.map(({ destroyed }) => destroyed)).toEqual([true, false]);
@@ -115,7 +123,7 @@ test.runIf(process.platform === 'linux')(
 );
 
 test.runIf(process.platform === 'linux')(
-  'a dial that gets no answer is named, and leaves no socket',
+  'a dial that gets no answer is reported as such, and leaves no socket',
   async () => {
     const { time, sockets, states, channel } = channelTo(`127.0.0.1:${await portThatDrops()}`);
     await eventually('it dials', () => sockets.length === 1);
@@ -130,7 +138,7 @@ test.runIf(process.platform === 'linux')(
   },
 );
 
-test('a slow lookup does not use up the time for the greeting, and is named if it never ends', async () => {
+test('a slow lookup does not use up the time for the greeting, and is reported as such if it never ends', async () => {
   const lookup = vi.spyOn(dns.promises, 'lookup').mockReturnValue(new Promise(() => {}));
   onTestFinished(() => lookup.mockRestore());
   const { time, states } = channelTo('slow.invalid:7101');

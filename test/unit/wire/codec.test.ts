@@ -33,6 +33,7 @@ import { written } from './written.js';
 
 const OPTIONS = { numRuns: 200, seed: 11 };
 
+/** Encodes a page of a scan with one record. */
 function pageWith(record: Uint8Array): Uint8Array {
   const entries = [{ key: text('k'), record }];
   return written(buildNodePageBody({ kind: 'page', entries, token: new Uint8Array(0) }));
@@ -72,6 +73,7 @@ const receipts: fc.Arbitrary<Receipt> = fc
   );
 
 const keys = fc.uint8Array({ minLength: 1, maxLength: 20 });
+// Random bytes that are long enough for a header and the optional fields that its flags announce.
 const records = fc.uint8Array({ minLength: 25, maxLength: 60 }).filter(isExtendedHeader);
 const entries = fc.array(fc.record({ key: keys, record: records }), { maxLength: 10 });
 
@@ -153,6 +155,8 @@ describe('encoding and then decoding', () => {
             node: 'n2',
             ...(receipt === null ? {} : { receipt }),
           });
+          // The sender n1, the endpoint and the outcome 'unknown' are only defaults for what an
+          // error lacks.
           const back = fromGrpcStatus(toGrpcStatus(error, 'n1'), 'host:1', 'unknown');
           expect(back).toMatchObject({ code, outcome, message, node: 'n2' });
           expect(back.receipt).toEqual(error.receipt);
@@ -176,7 +180,10 @@ describe('malformed input', () => {
       [() => requireConsistency(-1), /^consistency: -1/],
       [() => decodeScan(text('\u0000')), /RangeRequest/],
       [() => decodeScan(new Uint8Array(0)), /^limit: 0/],
-      [() => decodeReplicaScan(new Uint8Array(0), 1), /^partitions: 0 bytes/],
+      [
+        () => decodeReplicaScan(new Uint8Array(0), /* placementVersion */ 1),
+        /^partitions: 0 bytes/,
+      ],
       [
         () => decodeNodePage(v1.RangePage.encode({ keys: [text('k')] }).finish()),
         /^page: 1 keys and 0 records/,

@@ -1,3 +1,5 @@
+// The echo server and client measure bare gRPC round trips, as a baseline for benchmarks.
+
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
 import { afterEach, expect, test, vi } from 'vitest';

@@ -15,9 +15,9 @@ test.each([
   const record = encodeRecord(KEY, { version: VERSION, tombstone: false, value, ...more });
   const header = record.subarray(0, HEADER_BYTES);
   const { replicas } = explain(
-    hashKey(KEY, false),
+    hashKey(KEY, /* keyGroups */ false),
     [{ node: 'n1', response: { kind: 'found', header } }],
-    0,
+    /* nowMs */ 0,
   );
   expect(replicas).toMatchObject([
     { node: 'n1', result: 'found', version: VERSION, digest: formatDigest(record) },

@@ -1,3 +1,6 @@
+// A channel reads its HTTP/2 stream directly, without grpc-js. `FrameSplitter` cuts the chunks of
+// that stream into frames.
+
 import { once } from 'node:events';
 import { Client, compressionAlgorithms, credentials } from '@grpc/grpc-js';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
@@ -8,6 +11,7 @@ import { GET, greet, openRaw, send } from './raw-client.js';
 
 const MAX_BYTES = 20;
 
+/** Adds gRPC's prefix of five bytes: a compression flag and the length. */
 function messageOf(text: string): Buffer {
   return Buffer.concat([Buffer.of(0, 0, 0, 0, text.length), Buffer.from(text)]);
 }

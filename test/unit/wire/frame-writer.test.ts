@@ -88,6 +88,7 @@ describe('an encoded frame', () => {
       fc.property(fc.array(call, { maxLength: 5 }), fc.nat(2_000), (calls, roomBytes) => {
         const frame = new FrameWriter(roomBytes);
         for (const one of calls) {
+          // The writer takes the options that few calls use in a separate object.
           const rare = { ...DEFAULT_CALL_OPTIONS, ...one } as RareOptions;
           frame.addCall({ ...one, rare: hasRareOptions(rare) ? rare : undefined });
         }
@@ -108,17 +109,17 @@ describe('an encoded frame', () => {
         frame.addCommitCounter(commitCounter);
         const decoded = v1.AnswerFrame.decode(frame.finish());
         expect(decoded.commitCounter).toBe(commitCounter);
-        const only = new FrameWriter();
+        const withoutCounter = new FrameWriter();
         // A body that writes itself must give the same bytes.
         for (const { body, ...rest } of answers) {
-          const late = body && {
+          const selfWriting = body && {
             length: body.length,
             writeTo: (out: Uint8Array, at: number) => out.set(body, at),
           };
-          only.addResponse({ ...rest, ...(late ? { body: late } : {}) });
+          withoutCounter.addResponse({ ...rest, ...(selfWriting ? { body: selfWriting } : {}) });
         }
         const generated = v1.AnswerFrame.encode({ answers }).finish();
-        expect(Buffer.compare(only.finish(), generated)).toBe(0);
+        expect(Buffer.compare(withoutCounter.finish(), generated)).toBe(0);
       }),
       { numRuns: 300, seed: 2 },
     );
@@ -147,6 +148,7 @@ function cutAt(whole: Uint8Array, offsets: readonly number[]): Uint8Array[] {
 /** A frame with one call, whose fields are given in hexadecimal, and the cancelled id 9. */
 function frameOf(fields: string): Buffer {
   const body = Buffer.from(fields.replaceAll(' ', ''), 'hex');
+  // 18 is the protobuf tag of a call, and 24 that of a cancelled id.
   return Buffer.concat([Buffer.of(18, body.length), body, Buffer.of(24, 9)]);
 }
 
@@ -252,6 +254,7 @@ describe('a decoded frame', () => {
   });
 
   test('is refused early if its batch lists millions of empty keys and records', () => {
+    // Each pair of bytes is the tag of `writes` and the length 0.
     const body = Buffer.alloc(4 * 1024 * 1024, Buffer.of(10, 0));
     expect(() => decodeMore(body).length).toThrow('over 65536 keys and records');
   });
@@ -262,6 +265,7 @@ describe('a decoded frame', () => {
       const chunks = cutAt(ANSWERS, [offset]);
       const { record } = decodeAnswerFrame(chunks).answers[0] as v1.Answer;
       const isCopy = offset >= start && offset < start + 'record'.length;
+      // Erasing the chunks also erases a view into them, but not a copy.
       for (const chunk of chunks) chunk.fill(0);
       expect(record).toStrictEqual(isCopy ? Buffer.from('record') : new Uint8Array(6));
     }
@@ -269,6 +273,7 @@ describe('a decoded frame', () => {
 
   test('has the keys and records of a batch, also empty ones', () => {
     const writes = [Buffer.from('key'), Buffer.alloc(0), Buffer.alloc(200, 1)];
+    // The last two bytes are an unknown field.
     const encoded = Buffer.concat([v1.More.encode({ writes }).finish(), Buffer.of(16, 1)]);
     expect(fieldsOf(decodeMore(encoded))).toEqual(fieldsOf(writes));
   });

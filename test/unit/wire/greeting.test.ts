@@ -10,41 +10,43 @@ import { welcomeOf } from '../../support/fake-node.js';
 const OWN = '00112233445566778899aabbccddeeff';
 const OTHER = 'ffeeddccbbaa99887766554433221100';
 
+/** What the receiver n1 knows about its cluster. OWN and OTHER are cluster identities. */
 const here = { ...welcomeOf(), clusterIdentity: OWN };
 
-function judged(hello: v1.Hello.$Properties, facts = here): string | undefined {
+/** Sends the hello to n1. Returns the refusal, or undefined if the hello is accepted. */
+function refusalOf(hello: v1.Hello.$Properties, facts = here): string | undefined {
   const arrived = v1.Hello.decode(v1.Hello.encode(hello).finish());
   const refusal = checkHello(arrived, 'n1', facts);
   return refusal && `${refusal.code}: ${refusal.message}`;
 }
 
-test('a greeting from another cluster with the same name and ids is refused', () => {
+test('a hello from another cluster with the same name and ids is refused', () => {
   const why = `both are called "test" (${OWN} here, ${OTHER} there)`;
-  expect(judged(buildNodeHello('n2', here, () => OTHER))).toBe(
+  expect(refusalOf(buildNodeHello('n2', here, () => OTHER))).toBe(
     `WRONG_CLUSTER: node n1 belongs to a different cluster than node n2, though ${why}`,
   );
-  expect(judged(buildClientHello(() => OTHER))).toBe(
+  expect(refusalOf(buildClientHello(() => OTHER))).toBe(
     `WRONG_CLUSTER: node n1 belongs to a different cluster than the client, though ${why}`,
   );
 });
 
-test('a greeting is accepted if one side does not know its cluster identity yet', () => {
-  expect(judged(buildNodeHello('n2', here))).toBeUndefined();
-  expect(judged(buildClientHello())).toBeUndefined();
+test('a hello is accepted if one side does not know its cluster identity yet', () => {
+  expect(refusalOf(buildNodeHello('n2', here))).toBeUndefined();
+  expect(refusalOf(buildClientHello())).toBeUndefined();
   expect(
-    judged(
+    refusalOf(
       buildNodeHello('n2', here, () => OTHER),
       { ...here, clusterIdentity: '' },
     ),
   ).toBeUndefined();
 });
 
-test('a greeting has the identity that is known when it is sent', () => {
+test('a hello has the identity that is known when it is sent', () => {
   let known = '';
   const hello = buildNodeHello('n2', here, () => known);
-  expect(judged(hello)).toBeUndefined();
+  expect(refusalOf(hello)).toBeUndefined();
   known = OTHER;
-  expect(judged(hello)).toContain('WRONG_CLUSTER');
+  expect(refusalOf(hello)).toContain('WRONG_CLUSTER');
   known = OWN;
-  expect(judged(hello)).toBeUndefined();
+  expect(refusalOf(hello)).toBeUndefined();
 });

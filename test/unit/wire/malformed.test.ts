@@ -1,3 +1,6 @@
+// Sends bad bytes to a real gRPC server whose coordinator is a fake. `endOf` waits until the server
+// has ended a channel, and returns the error.
+
 import { Client, credentials, status } from '@grpc/grpc-js';
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
@@ -22,7 +25,7 @@ afterAll(async () => {
   await node.server.close(500);
 });
 
-async function stillServes(): Promise<void> {
+async function expectStillServing(): Promise<void> {
   const probe = openUnaryClient(node.endpoint, { timeoutMs: 40_000 });
   expect(await probe.health('quorate.v1.Kv')).toBe('SERVING');
   await probe.get(text('k'));
@@ -51,7 +54,7 @@ describe('malformed input', () => {
       ),
       { numRuns: 60, seed: 7 },
     );
-    await stillServes();
+    await expectStillServing();
   });
 
   test('truncated and altered frames of real calls end at most their own channel', async () => {
@@ -77,19 +80,21 @@ describe('malformed input', () => {
       ),
       { numRuns: 60, seed: 8 },
     );
-    await stillServes();
+    await expectStillServing();
   });
 
   test('a frame beyond the limit ends its channel and nothing else', async () => {
     const channel = openRaw(client);
     channel.stream.write(greeting);
+    // The limit is a little over 4 MiB.
     channel.stream.write(Buffer.alloc(5 * 1024 * 1024));
     await endOf(channel);
     expect(channel.status?.code).toBe(status.RESOURCE_EXHAUSTED);
-    await stillServes();
+    await expectStillServing();
   });
 
   test('an id that is already in use, or 0, ends the channel', async () => {
+    // Leave calls unanswered, so that their ids stay in use.
     node.coordinator.hold = true;
     const twice = openRaw(client);
     greet(twice);
@@ -104,6 +109,7 @@ describe('malformed input', () => {
   test('a malformed unary request is refused with the name of its message', async () => {
     const { path } = KV_SERVICE.get;
     const answer = new Promise<unknown>((resolve) => {
+      // The request has the tag of a field, and a length that is cut off.
       client.makeUnaryRequest(path, passThrough, passThrough, Buffer.from([0x0a, 0xff]), (error) =>
         resolve(error),
       );

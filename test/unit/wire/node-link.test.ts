@@ -1,4 +1,9 @@
 // The SDK's link against a real gRPC server, whose coordinator is a fake.
+//
+// The fake keeps records in a map, and leaves calls unanswered while `hold` is set. `version(n)`
+// and `recordOf(key, value, n)` have the time n. The outcome `none` means that a call had no
+// effect, and is also what a successful response has. The result `lost` means that a
+// compare-and-set did not match.
 
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
@@ -48,7 +53,7 @@ class Attempt implements NodeCall {
     readonly key: Uint8Array,
     readonly record: Uint8Array = EMPTY,
     minVersion: Uint8Array = EMPTY,
-    { kind, ...said }: Partial<CallOptions & Pick<NodeCall, 'kind'>> = {},
+    { kind, ...options }: Partial<CallOptions & Pick<NodeCall, 'kind'>> = {},
   ) {
     this.kind = kind ?? (record.length === 0 ? 'get' : 'put');
     const zone = 'zürich';
@@ -58,7 +63,7 @@ class Attempt implements NodeCall {
       receipt: true,
       zone,
       minVersion,
-      ...said,
+      ...options,
     };
   }
 
@@ -129,6 +134,7 @@ describe("the SDK's link to a node", () => {
       return attempt.answer();
     };
     const swap = (value: string, id: number, expectation: Expectation): Promise<NodeResponse> => {
+      // The version of a LINEARIZABLE write is its request id.
       const record = recordOf('l', value, id);
       return send(
         new Attempt(text('l'), record, EMPTY, {
@@ -161,6 +167,7 @@ describe("the SDK's link to a node", () => {
   });
 
   test('carries failures with their outcome and receipt', async () => {
+    // The key has the version 5 from an earlier test, and this get demands at least 6.
     const get = new Attempt(text('k'), EMPTY, encodeVersion(version(6)));
     link.send(get);
     expect(await get.answer()).toMatchObject({ code: 'STALE', outcome: 'none' });
@@ -221,7 +228,8 @@ describe("the SDK's link to a node", () => {
       code: 'CANCELLED',
       outcome: 'none',
     });
-    expect(await link.ping(5_000)).toEqual({
+    // The values are those of the fake node.
+    expect(await link.ping(/* timeoutMs */ 5_000)).toEqual({
       kind: 'pong',
       wallMs: 1_000,
       quarantined: false,

@@ -1,3 +1,7 @@
+// The test plays the node n2 of another release against a real server, n1, which speaks protocol 3.
+// A hello has the range from `protocol` to `highestProtocol`, the features that the sender `knows`,
+// and those that it `needs` because its cluster has finalized them.
+
 import { Client, credentials } from '@grpc/grpc-js';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { gossipUpdatesFromWire } from '../../../src/wire/messages/rpc-fields.js';
@@ -17,6 +21,7 @@ const PING = { kind: v1.CallKind.CALL_PING };
 
 let node: FakeNode;
 let client: Client;
+/** The features that n1 has finalized. */
 let needs: string[];
 
 beforeEach(async () => {
@@ -36,6 +41,7 @@ function peerThatSays(hello: v1.Hello.$Properties): RawChannel {
   return channel;
 }
 
+/** Returns 'ok', or the error code and the outcome, which is `none` if the call had no effect. */
 async function answerTo(channel: RawChannel, call: v1.Call.$Properties): Promise<string> {
   const id = channel.answers.length + 1;
   send(channel, { id, ...call });
@@ -64,6 +70,7 @@ describe('a node of a later release', () => {
 
   test('is told that its new calls are not supported, and its new fields are ignored', async () => {
     const channel = peerThatSays({});
+    // A background RPC whose only field is of an unknown kind.
     const ask = { kind: v1.CallKind.CALL_ASK, body: UNKNOWN_FIELD };
     expect(await answerTo(channel, { kind: UNKNOWN_NUMBER })).toBe('NOT_SUPPORTED, none');
     expect(await answerTo(channel, ask)).toBe('NOT_SUPPORTED, none');
@@ -75,6 +82,7 @@ describe('a node of a later release', () => {
     const status = v1.NodeStatus.encode({ ...statusToWire(STATUS), state: 'later' }).finish();
     expect(statusFromWire(v1.NodeStatus.decode(status)).state).toBe('later');
     expect(receiptFromWire({ replicas: [{ result: 'later' }] }).replicas[0]?.result).toBe('later');
+    // An update with an unknown status is skipped. 'rumours' names the proto field in errors.
     const update = { nodeId: 'n3', address: 'n3:1', generation: 1 };
     expect(
       gossipUpdatesFromWire([{ ...update, status: UNKNOWN_NUMBER }, update], 'rumours'),

@@ -1,4 +1,9 @@
 // A `PeerLink` from n2 to a real gRPC server, n1, whose replica is a fake.
+//
+// The fake keeps records in a map, and leaves writes unanswered while `hold` is set. It starts with
+// the incarnation '12345678' and the commit counter 9, and its pongs have fixed values.
+// `recordOf(key, value, n)` has the time n. The number after a call, as in `apply(attempt, 2)`, is
+// its slot. Error messages call a horizon `fence`.
 
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { hashKey, type KeyHash } from '../../../src/core/cluster/key-groups.js';
@@ -54,7 +59,7 @@ class Attempt implements ApplyCall, ReadCall {
     readonly horizon: Uint8Array = EMPTY,
     readonly deadlineMs = systemClock.monotonicMs() + timeoutMs,
   ) {
-    this.keyHash = hashKey(key, false);
+    this.keyHash = hashKey(key, /* keyGroups */ false);
   }
 
   onApplied(slot: number, answer: ApplyResponse): void {
@@ -121,6 +126,7 @@ test('a node that is stopping asks no seed, and starts no timer for it', async (
     clusterIdentity: () => '',
     faults: NO_FAULTS,
   };
+  // A seed is a configured address that is asked for members. A stopping node aborts the signal.
   const answer = await querySeed(options, systemClock.monotonicMs() + 5_000, AbortSignal.abort());
   expect(after).not.toHaveBeenCalled();
   expect(answer).toMatchObject({ kind: 'unreachable' });
@@ -162,7 +168,12 @@ describe('a replica over the wire', () => {
     const { peer, remote } = await connectToNode();
     const newer = recordOf('k', 'newer', 9);
     remote.replica.records.set('k', newer);
-    const attempt = new Attempt(text('k'), recordOf('k', 'older', 5), 5_000, 'copy');
+    const attempt = new Attempt(
+      text('k'),
+      recordOf('k', 'older', 5),
+      /* timeoutMs */ 5_000,
+      'copy',
+    );
     peer.apply(attempt, 0);
     await until(() => attempt.applied.length > 0);
     expect(attempt.applied).toEqual([[0, { kind: 'kept', header: Buffer.from(headerOf(newer)) }]]);
@@ -295,7 +306,7 @@ describe('a replica over the wire', () => {
     const [record, horizon] = [recordOf('k', 'v', 5), Buffer.from('horizon 16 bytes')];
     remote.replica.records.set('k', record);
     const ballot = Buffer.from('ballot: 16 bytes');
-    const attempt = new Attempt(text('k'), recordOf('k', 'v', 5), 5_000, 'accept');
+    const attempt = new Attempt(text('k'), recordOf('k', 'v', 5), /* timeoutMs */ 5_000, 'accept');
     const prepare = (
       key: string,
       asked: Uint8Array,
@@ -308,6 +319,8 @@ describe('a replica over the wire', () => {
         const facts = { ...call, above: EMPTY, known: EMPTY, ...named };
         peer.prepare({ ...facts, key: text(key), ballot: asked }, 0);
       });
+    // `above` is a version that the ballot was told to exceed. `known` is the header of a record
+    // that the caller has, which the replica then need not send.
     expect(await prepare('k', ballot)).toEqual({ kind: 'promised', record });
     remote.replica.horizon = horizon;
     expect(await prepare('other', ballot, { above: horizon })).toEqual({
@@ -395,7 +408,7 @@ describe('the state that a node reports in its frames', () => {
   };
   const NO_INJECTED_FAULTS = { dropTo: [], dropFrom: [], delayMs: 0, skewMs: 0 };
 
-  test("is reported once, before the connection opens and before the frame's answers", async () => {
+  test("is reported before the connection opens and before the frame's answers, incarnations only if they change", async () => {
     const told: string[] = [];
     const { peer, remote } = await connectToNode({
       onIncarnations: ({ incarnation, known }) =>
@@ -491,7 +504,7 @@ describe('failures of a replica over the wire', () => {
   test('a timeout leaves the outcome unknown', async () => {
     const { peer, remote } = await connectToNode();
     remote.replica.hold = true;
-    const attempt = new Attempt(text('k'), recordOf('k', 'v', 5), 20);
+    const attempt = new Attempt(text('k'), recordOf('k', 'v', 5), /* timeoutMs */ 20);
     peer.apply(attempt, 0);
     await until(() => attempt.applied.length > 0);
     expect(attempt.applied[0]?.[1]).toMatchObject({ kind: 'failed', code: 'TIMED_OUT' });
@@ -593,6 +606,7 @@ describe('injected faults', () => {
     faults.settings = { ...NO_INJECTED_FAULTS, delayMs: 40 };
     const startedMs = systemClock.monotonicMs();
     await peer.ping(PING, startedMs + 5_000);
+    // A timer may fire up to 1 ms early.
     expect(systemClock.monotonicMs() - startedMs).toBeGreaterThanOrEqual(39);
   });
 });

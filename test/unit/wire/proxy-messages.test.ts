@@ -104,7 +104,9 @@ test('to a client that has been connected, HTTP 404 is an outage, which its watc
   await expect.poll(async () => String(await failure())).toContain('404');
   const leaving = new AbortController();
   const watch = hasty.watch({ prefix: 'k', signal: leaving.signal })[Symbol.asyncIterator]();
+  // The watch must not take the 404 for NOT_SUPPORTED, as a first `connect` does.
   const ended = watch.next().catch((error: unknown) => error);
+  // Each failing get lets time pass, in which the watch must keep retrying.
   for (let i = 0; i < 8; i++)
     expect(await failure()).toMatchObject({ code: 'UNAVAILABLE', retryable: true });
   leaving.abort();

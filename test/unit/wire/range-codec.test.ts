@@ -1,3 +1,6 @@
+// The hand-written encoder of scan pages must agree with the generated one. Watches and waits for a
+// lock reuse the range request, with the kind `CALL_CHANGES`.
+
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -25,7 +28,7 @@ test('a page is encoded as by the generated encoder', () => {
       fc.array(bytes, { maxLength: 4 }),
       bytes,
       bytes,
-      (rows, to, unread, token, digest) => {
+      (rows, to, corruptKeys, token, digest) => {
         const columns = {
           keys: rows.map(({ key }) => key),
           records: rows.map(({ record }) => record),
@@ -33,7 +36,7 @@ test('a page is encoded as by the generated encoder', () => {
         const ofReplica = v1.RangePage.encode({
           ...columns,
           scannedTo: to,
-          corrupt: unread,
+          corrupt: corruptKeys,
           digest,
         }).finish();
         expect(
@@ -42,7 +45,7 @@ test('a page is encoded as by the generated encoder', () => {
               buildReplicaPageBody({
                 kind: 'page',
                 entries: rows,
-                corrupt: unread,
+                corrupt: corruptKeys,
                 scannedTo: to,
                 digest,
               }),
@@ -82,6 +85,7 @@ test.each([
 
 test('a wait for a lock travels as a range of one key, with its ticket as the token', () => {
   const lockKey = Buffer.from('a');
+  // The ticket is the waiter's place in the line for the lock.
   const ticket = Buffer.from(encodeTicket({ wallMs: 1, logical: 0, writerHi: 0, writerLo: 1 }));
   const options = { level: 'QUORUM', zone: '', timeoutMs: 0, traceparent: NO_BYTES } as const;
   const body = encodePageRequest({ kind: 'lock-wait', lockKey, ticket, waitMs: 5, ...options });

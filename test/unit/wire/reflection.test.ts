@@ -1,3 +1,5 @@
+// A node offers gRPC server reflection, with which tools such as grpcurl learn its services.
+
 import { readFileSync } from 'node:fs';
 import { Client, credentials } from '@grpc/grpc-js';
 import { loadSync, type ServiceDefinition } from '@grpc/proto-loader';
@@ -8,6 +10,7 @@ import descriptor, {
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { startFakeNode } from '../../support/fake-node.js';
 
+/** For each service, the proto file that defines it. */
 const SOURCES = {
   'quorate.v1.Kv': 'proto/quorate.proto',
   'grpc.health.v1.Health': 'node_modules/grpc-health-check/proto/health/v1/health.proto',
@@ -58,6 +61,7 @@ describe.each(['v1', 'v1alpha'])('reflection %s', (version) => {
         .flatMap(({ field = [] }) => field)
         .map((each) => `${each.proto3Optional ? 'optional ' : ''}${each.name} = ${each.number}`);
       const text = readFileSync(source, 'utf8').replaceAll(/\/\/.*/g, '');
+      // Matches each field of the proto file, such as `optional uint32 limit = 3`.
       const written = [...text.matchAll(/(optional )?[\w.>]+ ([a-z]\w* = \d+)/g)];
       expect(described.sort()).toEqual(written.map(([, rule = '', rest]) => rule + rest).sort());
       messages.forEach(expectValid);
@@ -69,6 +73,9 @@ function withNested(messages: IDescriptorProto[] = []): IDescriptorProto[] {
   return messages.flatMap((message) => [message, ...withNested(message.nestedType)]);
 }
 
+/**
+ * Expects what protoc would generate for JSON names, the entry types of maps, and optional fields.
+ */
 function expectValid({ field = [], nestedType = [], oneofDecl = [] }: IDescriptorProto): void {
   for (const { name, jsonName } of field) expect(jsonName || name).toBe(camel(name));
   for (const entry of nestedType.filter(({ options }) => options?.mapEntry)) {

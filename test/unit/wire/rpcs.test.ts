@@ -1,3 +1,10 @@
+// Tests the encoding of the background RPCs between nodes. In the proto file, a request is an
+// `Ask`, a horizon a `fence` and an incarnation a `life`, and `owe` stores hints.
+//
+// The sizes in bytes: an incarnation 8, a digest 8 (4 unless `wide`), a horizon or ballot 16, a
+// partition's three horizons 48, a header 25 and a set of partitions 32. A hash tree has 128 groups
+// of 16 segments. The 'n2' that `decodeRpc` takes is the sender.
+
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
@@ -30,7 +37,7 @@ const counts = fc.maxSafeNat();
 const partitions = fc.nat(255);
 const incarnations = bytes(8);
 const horizons = bytes(16);
-const someHorizons = fc.oneof(fc.constant(new Uint8Array(0)), horizons);
+const optionalHorizons = fc.oneof(fc.constant(new Uint8Array(0)), horizons);
 const partitionSets = bytes(32);
 const keyLists = fc.array(fc.uint8Array({ minLength: 1, maxLength: 30 }), { maxLength: 8 });
 const progress: fc.Arbitrary<CommitProgress> = fc.record({
@@ -45,7 +52,7 @@ const gossipUpdates: fc.Arbitrary<GossipUpdate> = fc.record({
 });
 const placementVersion = fc.integer({ min: 1, max: 2_000 });
 const horizonRequests = fc.record({ partition: partitions, placementVersion, horizon: horizons });
-const endsOfPromises = fc.record({
+const commitsOrReleases = fc.record({
   partition: partitions,
   placementVersion,
   horizon: horizons,
@@ -85,8 +92,8 @@ const report = {
 const featureNames = fc.subarray(['add', 'finalize', 'later']);
 const ballots = fc.oneof(fc.constant(''), hex(12));
 
-/** The requests and replies of each kind of ask. */
-const ASKS: {
+/** The requests and replies of each kind of RPC. */
+const RPCS: {
   readonly [K in RpcKind]: {
     readonly request: fc.Arbitrary<RpcRequest<K>>;
     readonly replyTo: (request: RpcRequest<K>) => fc.Arbitrary<RpcResponse<K>>;
@@ -122,8 +129,8 @@ const ASKS: {
       fc.record({
         kind: reply,
         promised: horizons,
-        sealed: someHorizons,
-        committed: someHorizons,
+        sealed: optionalHorizons,
+        committed: optionalHorizons,
         changeCount: counts,
       }),
   },
@@ -136,8 +143,8 @@ const ASKS: {
     }),
     replyTo: () => done,
   },
-  'commit-horizon': { request: endsOfPromises, replyTo: () => done },
-  'release-horizon': { request: endsOfPromises, replyTo: () => done },
+  'commit-horizon': { request: commitsOrReleases, replyTo: () => done },
+  'release-horizon': { request: commitsOrReleases, replyTo: () => done },
   finalize: {
     request: fc.record({ needs: featureNames, final: featureNames }),
     replyTo: () =>
@@ -179,7 +186,7 @@ const ASKS: {
           ballots: fc.array(bytes(16), { maxLength: 8 }),
           more: fc.boolean(),
         })
-        .map((said) => ({ ...said, keys: said.ballots.map((_, i) => text(`k${i}`)) })),
+        .map((fields) => ({ ...fields, keys: fields.ballots.map((_, i) => text(`k${i}`)) })),
   },
   digests: {
     request: fc.record({
@@ -218,8 +225,8 @@ const ASKS: {
       fc.record({
         kind: reply,
         digests: bytes((groups.length === 0 ? 128 : groups.length * 16) * (wide ? 8 : 4)),
-        promised: someHorizons,
-        committed: someHorizons,
+        promised: optionalHorizons,
+        committed: optionalHorizons,
       }),
   },
   keys: {
@@ -235,7 +242,7 @@ const ASKS: {
           fc.array(fc.tuple(fc.uint8Array({ minLength: 1, maxLength: 30 }), bytes(25))),
           keyLists,
           fc.integer({ min: 1, max: segments.length }),
-          someHorizons,
+          optionalHorizons,
         )
         .map(([rows, corrupt, listed, committed]) => ({
           kind: 'reply',
@@ -272,13 +279,13 @@ const ASKS: {
     replyTo: () => fc.record({ kind: reply, members: fc.array(gossipUpdates, { maxLength: 8 }) }),
   },
 };
-const KINDS = Object.keys(ASKS) as RpcKind[];
+const KINDS = Object.keys(RPCS) as RpcKind[];
 
 /** A request with a reply that fits it. */
-function exchanges<K extends RpcKind>(
+function requestsWithReplies<K extends RpcKind>(
   kind: K,
 ): fc.Arbitrary<{ readonly request: RpcRequest<K>; readonly answer: RpcResponse<K> }> {
-  const { request, replyTo } = ASKS[kind];
+  const { request, replyTo } = RPCS[kind];
   return request.chain((what) => replyTo(what).map((answer) => ({ request: what, answer })));
 }
 
@@ -293,7 +300,7 @@ function plain(value: unknown): unknown {
 describe.each(KINDS)('%s', (kind) => {
   test('is decoded as it was sent, as is its reply', () => {
     fc.assert(
-      fc.property(exchanges(kind), ({ request, answer }) => {
+      fc.property(requestsWithReplies(kind), ({ request, answer }) => {
         const arrived = decodeRpc(encodeRpc(kind, request), 'n2');
         expect(arrived.kind).toBe(kind);
         expect(plain(arrived.request)).toEqual(plain(request));
@@ -307,7 +314,7 @@ describe.each(KINDS)('%s', (kind) => {
   test("is decoded or refused with the field's name if it is cut short or altered", () => {
     fc.assert(
       fc.property(
-        exchanges(kind),
+        requestsWithReplies(kind),
         fc.nat(),
         fc.nat(),
         fc.integer({ min: 0, max: 255 }),
@@ -317,8 +324,8 @@ describe.each(KINDS)('%s', (kind) => {
             if (damaged.length > 0) damaged[at % damaged.length] = byte;
             return damaged.subarray(0, length % (damaged.length + 1));
           };
-          refusesOrReads(() => decodeRpc(damage(encodeRpc(kind, request)), 'n2'));
-          refusesOrReads(() =>
+          expectDecodedOrRefused(() => decodeRpc(damage(encodeRpc(kind, request)), 'n2'));
+          expectDecodedOrRefused(() =>
             decodeRpcResponse(kind, request, damage(encodeRpcResponse(kind, answer))),
           );
         },
@@ -332,17 +339,19 @@ test("random bytes are decoded or refused with the field's name", () => {
   fc.assert(
     fc.property(
       fc.uint8Array({ maxLength: 80 }),
-      fc.constantFrom(...KINDS).chain((kind) => fc.tuple(fc.constant(kind), exchanges(kind))),
+      fc
+        .constantFrom(...KINDS)
+        .chain((kind) => fc.tuple(fc.constant(kind), requestsWithReplies(kind))),
       (garbage, [kind, { request }]) => {
-        refusesOrReads(() => decodeRpc(garbage, 'n2'));
-        refusesOrReads(() => decodeRpcResponse(kind, request, garbage));
+        expectDecodedOrRefused(() => decodeRpc(garbage, 'n2'));
+        expectDecodedOrRefused(() => decodeRpcResponse(kind, request, garbage));
       },
     ),
     OPTIONS,
   );
 });
 
-function refusesOrReads(read: () => unknown): void {
+function expectDecodedOrRefused(read: () => unknown): void {
   try {
     read();
   } catch (error) {
@@ -356,11 +365,11 @@ function refusesOrReads(read: () => unknown): void {
   }
 }
 
-function asked(body: v1.Ask.$Properties): () => unknown {
+function decodingRequest(body: v1.Ask.$Properties): () => unknown {
   return () => decodeRpc(v1.Ask.encode(body).finish(), 'n2');
 }
 
-function answered<K extends RpcKind>(
+function decodingReply<K extends RpcKind>(
   kind: K,
   request: RpcBody<K>,
   body: v1.AskReply.$Properties,
@@ -373,50 +382,71 @@ test('malformed requests and replies are refused with the field and the bound', 
   const groups = Uint8Array.of(1, 2);
   const segments = { from: 'n2', partition: 0, groups, wide: false };
   const refusals: [() => unknown, string][] = [
-    [asked({ finalize: { needs: [''] } }), 'needs[0]: 0 characters, it must have 1 to 300'],
-    [asked({ introduce: {} }), 'self.incarnation: 0 bytes, it must be 8'],
     [
-      asked({ introduce: { self: { incarnation: text('12345678'), commitCounter: 2 ** 60 } } }),
+      decodingRequest({ finalize: { needs: [''] } }),
+      'needs[0]: 0 characters, it must have 1 to 300',
+    ],
+    [decodingRequest({ introduce: {} }), 'self.incarnation: 0 bytes, it must be 8'],
+    [
+      decodingRequest({
+        introduce: { self: { incarnation: text('12345678'), commitCounter: 2 ** 60 } },
+      }),
       'self.commit_counter: 1152921504606847000, the limit is 9007199254740991',
     ],
-    [asked({ recordLife: { nodeId: '' } }), 'node_id: 0 characters, it must have 1 to 300'],
     [
-      asked({ recordLife: { nodeId: 'n', incarnation: text('123') } }),
+      decodingRequest({ recordLife: { nodeId: '' } }),
+      'node_id: 0 characters, it must have 1 to 300',
+    ],
+    [
+      decodingRequest({ recordLife: { nodeId: 'n', incarnation: text('123') } }),
       'incarnation: 3 bytes, it must be 8',
     ],
-    [asked({ fences: { partitions: text('1') } }), 'partitions: 1 bytes, it must be 32'],
-    [asked({ promiseFence: { partition: 256 } }), 'partition: 256, it must be below 256'],
-    [asked({ commitFence: { partition: 255 } }), 'fence: 0 bytes, it must be 16'],
-    [asked({ releaseFence: { fence: Buffer.alloc(16) } }), 'promised: 0 bytes, it must be 16'],
-    [asked({ digests: { partitions: set } }), 'combined: 0 bytes, it must be 8'],
-    [asked({ segments: { groups: Uint8Array.of(128) } }), 'groups[0]: 128, it must be below 128'],
-    [asked({ segments: { groups: Uint8Array.of(5, 5) } }), 'groups[1]: 5 does not follow 5'],
-    [asked({ keys: {} }), 'segments: 0, it must be 1 to 2048'],
-    [asked({ keys: { segments: [1, 2_048] } }), 'segments[1]: 2048, it must be below 2048'],
-    [asked({ owe: { target: 'n', keys: [text('')] } }), 'key: must not be empty'],
-    [asked({ probe: {} }), 'target: 0 characters, it must have 1 to 300'],
-    [answered('probe', { target: 'n' }, { owe: {} }), 'reply: it does not answer "probe"'],
+    [decodingRequest({ fences: { partitions: text('1') } }), 'partitions: 1 bytes, it must be 32'],
+    [decodingRequest({ promiseFence: { partition: 256 } }), 'partition: 256, it must be below 256'],
+    [decodingRequest({ commitFence: { partition: 255 } }), 'fence: 0 bytes, it must be 16'],
     [
-      answered('horizons', { partitions: set }, { fences: { fences: text('') } }),
+      decodingRequest({ releaseFence: { fence: Buffer.alloc(16) } }),
+      'promised: 0 bytes, it must be 16',
+    ],
+    [decodingRequest({ digests: { partitions: set } }), 'combined: 0 bytes, it must be 8'],
+    [
+      decodingRequest({ segments: { groups: Uint8Array.of(128) } }),
+      'groups[0]: 128, it must be below 128',
+    ],
+    [
+      decodingRequest({ segments: { groups: Uint8Array.of(5, 5) } }),
+      'groups[1]: 5 does not follow 5',
+    ],
+    [decodingRequest({ keys: {} }), 'segments: 0, it must be 1 to 2048'],
+    [
+      decodingRequest({ keys: { segments: [1, 2_048] } }),
+      'segments[1]: 2048, it must be below 2048',
+    ],
+    [decodingRequest({ owe: { target: 'n', keys: [text('')] } }), 'key: must not be empty'],
+    [decodingRequest({ probe: {} }), 'target: 0 characters, it must have 1 to 300'],
+    [decodingReply('probe', { target: 'n' }, { owe: {} }), 'reply: it does not answer "probe"'],
+    [
+      decodingReply('horizons', { partitions: set }, { fences: { fences: text('') } }),
+      // `set` has 32 partitions, of 48 bytes each.
       'fences: 0 bytes, it must be 1536',
     ],
     [
-      answered(
+      decodingReply(
         'digests',
         { from: 'n2', partitions: set, combined: text('12345678') },
         { digests: { ready: true, equal: true, digests: text('1') } },
       ),
       'digests: 1 bytes, it must be 0',
     ],
-    [answered('segments', segments, { segments: {} }), 'digests: 0 bytes, it must be 128'],
+    [decodingReply('segments', segments, { segments: {} }), 'digests: 0 bytes, it must be 128'],
     [
-      answered('segments', segments, {
+      decodingReply('segments', segments, {
         segments: { digests: Buffer.alloc(128), committed: text('1') },
       }),
       'committed: 1 bytes, it must be 16, or 0 for none',
     ],
     [
-      answered(
+      decodingReply(
         'keys',
         { from: 'n2', partition: 0, segments: [1] },
         { keys: { keys: [text('k')], headers: text('short'), listed: 1 } },
@@ -424,11 +454,15 @@ test('malformed requests and replies are refused with the field and the bound', 
       'headers: 5 bytes, it must be 25',
     ],
     [
-      answered('keys', { from: 'n2', partition: 0, segments: [1] }, { keys: { listed: 2 } }),
+      decodingReply('keys', { from: 'n2', partition: 0, segments: [1] }, { keys: { listed: 2 } }),
       'listed: 2, it must be 1 to 1',
     ],
     [
-      answered('members', { from: 'n2' }, { members: { members: [{ nodeId: 'n', address: '' }] } }),
+      decodingReply(
+        'members',
+        { from: 'n2' },
+        { members: { members: [{ nodeId: 'n', address: '' }] } },
+      ),
       'members[0].address: 0 characters, it must have 1 to 300',
     ],
   ];

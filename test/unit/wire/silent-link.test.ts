@@ -1,3 +1,12 @@
+// While a response is expected, a connection is checked every 125 ms. After three checks without
+// data, a second connection is dialed, which replaces the first if it responds sooner. An idle
+// connection is pinged every 5 s, and one that is silent for 7 s is closed.
+//
+// The sockets are real, and the timers are virtual. They pass through a proxy, which can `forget`
+// its connections (drop their bytes) or `freeze` them (delay their bytes until `thaw`). `dials`
+// counts the connections that it has accepted, and `open` those still open. A *tool* is a unary
+// client, such as kvctl.
+
 import { once } from 'node:events';
 import { createServer, type ServerHttp2Stream } from 'node:http2';
 import type { AddressInfo } from 'node:net';
@@ -12,8 +21,6 @@ import { startFakeNode, text, until, welcomeOf, type FakeNode } from '../../supp
 import { TcpProxy } from '../../support/tcp-proxy.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
 import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
-
-// The sockets are real, and the timers of the links are virtual.
 
 let node: FakeNode;
 let proxy: TcpProxy;
@@ -83,6 +90,7 @@ describe('a connection that a NAT has forgotten', () => {
     const { states } = await openPeer();
     proxy.forget();
     await time.advance(5_500);
+    // Connected, connecting, and connected again.
     await until(() => states.length === 3);
     expect(states.at(-1)?.kind).toBe('connected');
   });
@@ -92,6 +100,7 @@ describe('a connection that a NAT has forgotten', () => {
     await client.status();
     proxy.forget();
     const lost = client.status().catch((error: unknown) => error);
+    // Five checks.
     await time.advance(625);
     expect(await lost).toMatchObject({ code: 'UNAVAILABLE' });
     expect(await client.describe()).toMatchObject({ nodeId: 'n1' });
@@ -99,7 +108,7 @@ describe('a connection that a NAT has forgotten', () => {
   });
 });
 
-describe('a call of a tool that nobody would repeat', () => {
+describe('a call of a tool that would not be retried', () => {
   test('keeps its connection through a pause', async () => {
     const client = openTool(proxy.endpoint);
     await client.status();
@@ -115,6 +124,7 @@ describe('a call of a tool that nobody would repeat', () => {
     const server = createServer();
     await once(server.listen(0, '127.0.0.1'), 'listening');
     onTestFinished(() => void server.close());
+    // The spy gives access to the client's HTTP/2 session, to see when the GOAWAY has arrived.
     const closing = vi.spyOn(ConnectionManager.prototype, 'accept');
     onTestFinished(() => closing.mockRestore());
     const client = openTool(`127.0.0.1:${(server.address() as AddressInfo).port}`);
@@ -156,6 +166,8 @@ describe('a frozen node', () => {
     proxy.thaw();
     await time.advance(2_000);
     await until(() => peer.connected && proxy.open === 1);
+    // The first connection and its replacement, and then for about 70 s one dial per timeout of 5
+    // s.
     expect(proxy.dials).toBeLessThanOrEqual(2 + 70 / 5);
   });
 });

@@ -13,6 +13,7 @@ import { recordOf, startFakeNode, text, until } from '../../support/fake-node.js
 test('a link says that it is transferring while a large value trickles up or down', async () => {
   const node = await startFakeNode();
   let isSlow = false;
+  /** Passes on 100 bytes every 2 ms while `isSlow` is set, and everything at once otherwise. */
   const throttle = () =>
     new Transform({
       transform(chunk: Buffer, _, done) {

@@ -26,7 +26,7 @@ function open(port: number): ClientHttp2Session {
 }
 
 /** Waits until both sides have read what the other has sent, and have acknowledged it. */
-async function settle(client: ClientHttp2Session): Promise<void> {
+async function syncSettings(client: ClientHttp2Session): Promise<void> {
   for (let trips = 0; trips < 3; trips++) await promisify(client.ping.bind(client))();
 }
 
@@ -61,7 +61,7 @@ async function startServer() {
         clients.push(open(port));
         await once(clients.at(-1) as ClientHttp2Session, 'remoteSettings');
       }
-      await Promise.all(clients.map(settle));
+      await Promise.all(clients.map(syncSettings));
       return clients.slice(-count) as [ClientHttp2Session, ...ClientHttp2Session[]];
     },
     untilHeld: (count: number) => eventually(`${count} calls`, () => held.length >= count),
@@ -77,6 +77,7 @@ test('a node announces a limit that fits its memory', async () => {
   onTestFinished(() => node.server.close(0));
   const client = open(node.server.port);
   await once(client, 'remoteSettings');
+  // 1 MiB of buffers has room for only the minimum.
   expect(limitOf(client)).toBe(16);
 });
 
@@ -91,7 +92,7 @@ test('later connections get less, and no earlier one loses a call', async () => 
   expect(clients.slice(0, 5).map(limitOf)).toEqual([1_024, 512, 256, 256, 128]);
   const results = call(clients[0], 1_200);
   await node.untilHeld(1_024);
-  await settle(clients[0]);
+  await syncSettings(clients[0]);
   expect(node.held).toHaveLength(1_024);
   node.respond();
   await node.untilHeld(1_200 - 1_024);
@@ -110,12 +111,16 @@ test('a limit rises when other connections have closed', async () => {
   await eventually('the limit has risen', () => limitOf(last) === 1_024);
 });
 
-test.each(['Kv', 'Peer'])('connections with a %s channel take no share', async (service) => {
-  const node = await startServer();
-  for (const other of await node.connect(70)) void call(other, 1, `/quorate.v1.${service}/Channel`);
-  await node.untilHeld(70);
-  expect(limitOf((await node.connect(1))[0])).toBe(1_024);
-});
+test.each(['Kv', 'Peer'])(
+  'connections with a %s channel do not lower the limit of others',
+  async (service) => {
+    const node = await startServer();
+    for (const other of await node.connect(70))
+      void call(other, 1, `/quorate.v1.${service}/Channel`);
+    await node.untilHeld(70);
+    expect(limitOf((await node.connect(1))[0])).toBe(1_024);
+  },
+);
 
 test('calls that a client sends before it knows its first limit are not refused', async () => {
   const node = await startServer();
@@ -132,10 +137,11 @@ test.each(['/quorate.v1.Kv/Changes', '/grpc.health.v1.Health/Watch'])(
     const node = await startServer();
     const client = (await node.connect(70)).at(-1) as ClientHttp2Session;
     expect(limitOf(client)).toBe(16);
+    // Each long-lived call raises the limit, so the 8 puts get through too.
     void call(client, 512, path);
     void call(client, 8);
     await node.untilHeld(520);
-    await settle(client);
+    await syncSettings(client);
     expect(limitOf(client)).toBe(1_024);
   },
 );
@@ -143,6 +149,7 @@ test.each(['/quorate.v1.Kv/Changes', '/grpc.health.v1.Health/Watch'])(
 test('a client that acknowledges late keeps its connection while its limit rises', async () => {
   const node = await startServer();
   await node.connect(70);
+  // The client assumes a limit of 1,000, and sends that many calls before it reads the real one.
   const client = connect(`http://127.0.0.1:${node.port}`, { peerMaxConcurrentStreams: 1_000 });
   onTestFinished(() => client.destroy());
   const results = call(client, 1_000);

@@ -1,5 +1,9 @@
 // The unary client against a real gRPC server, whose coordinator is a fake. `version(n)` is a
 // version with the time n.
+//
+// The fake keeps records in a map, and its own stamps start at the time 1,000. It leaves calls
+// unanswered while `hold` is set, and fails them while `failure` is set. An error's outcome is
+// `none` if the request had no effect, and otherwise `unknown`.
 
 import { once } from 'node:events';
 import { credentials, makeClientConstructor } from '@grpc/grpc-js';
@@ -11,6 +15,7 @@ import {
   encodeRecord,
   expiryOf,
   extendedHeaderOf,
+  HEADER_BYTES,
   versionOf,
 } from '../../../src/core/records/record.js';
 import type { NodeRepairs } from '../../../src/wire/server/cluster-service.js';
@@ -83,6 +88,7 @@ describe('the unary calls of Kv', () => {
   });
 
   test('compare-and-sets are puts and deletes that expect something, and say what they found', async () => {
+    // The version of a LINEARIZABLE write is its request id, so a repeat gets the first result.
     const at = { consistency: 'LINEARIZABLE', version: version(1_100) } as const;
     const first = await client.put(text('cas'), text('a'), { ...at, expect: { kind: 'absent' } });
     expect(first).toMatchObject({ requestId: version(1_100) });
@@ -95,6 +101,8 @@ describe('the unary calls of Kv', () => {
     });
     expect(lost).toMatchObject({ found: { found: true, value: Buffer.from('a') } });
     expect(lost).not.toHaveProperty('version');
+    // 'lost' means that a compare-and-set did not match. 'never' means that the request has not
+    // arrived, and will be refused if it does.
     const asked = (id?: Version) => client.outcome(text('cas'), id as Version);
     expect(await asked(first.requestId)).toEqual({ result: 'applied', version: changed });
     expect(await asked(lost.requestId)).toEqual({ result: 'lost', version: changed });
@@ -120,15 +128,16 @@ describe('the unary calls of Kv', () => {
   });
 
   test('a write that comes with a version has an unknown outcome whenever it fails', async () => {
+    // Such a write may be a retry of one that took effect. This first one has expired already.
     const late = { version: version(Date.now() - 2_000) };
     const over = client.put(text('k'), text('v'), { ...late, ttlMs: 1_000 });
     expect(await failureOf(over)).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'unknown' });
     node.coordinator.failure = refusedWith('CLOCK_DRIFT', 'too old', 'none');
-    const [again, anew] = [
+    const [withVersion, withoutVersion] = [
       client.put(text('k'), text('v'), late),
       client.put(text('k'), text('v')),
     ];
-    const errors = await Promise.all([failureOf(again), failureOf(anew)]);
+    const errors = await Promise.all([failureOf(withVersion), failureOf(withoutVersion)]);
     const [inBatch] = await client.batch([
       { kind: 'put', key: text('k'), value: text('v'), ...late },
     ]);
@@ -246,6 +255,7 @@ describe('the unary calls of Kv', () => {
       [() => client.scan({ prefix: text('a'), gte: text('b') }), /^prefix: /],
       [() => client.scan({ limit: 10_001 }), /^limit: 10001, the limit is 10000/],
       [
+        // The time of a version has 48 bits.
         () => client.put(text('k'), text('v'), { version: { ...version(1), wallMs: 2 ** 48 } }),
         /^version.wall_ms: /,
       ],
@@ -293,6 +303,7 @@ describe('the unary calls of Kv', () => {
   test('a long message is cut safely, even within a character', async () => {
     const { coordinator } = node;
     const answerOf = coordinator.answerOf.bind(coordinator);
+    // The padding shifts the cut by one UTF-16 unit, so that one of the two cuts splits an emoji.
     for (const padding of ['', '.']) {
       coordinator.answerOf = () => refusedWith('NO_QUORUM', padding + '😀'.repeat(2_000));
       const error = await failureOf(client.get(text('k')));
@@ -470,8 +481,14 @@ describe('the calls for operators', () => {
     const older = recordOf('k', 'old', 1);
     const newer = recordOf('k', 'newer', 2);
     node.coordinator.copies = [
-      { node: 'n1', response: { kind: 'found', header: older.subarray(0, 25), record: older } },
-      { node: 'n2', response: { kind: 'found', header: newer.subarray(0, 25), record: newer } },
+      {
+        node: 'n1',
+        response: { kind: 'found', header: older.subarray(0, HEADER_BYTES), record: older },
+      },
+      {
+        node: 'n2',
+        response: { kind: 'found', header: newer.subarray(0, HEADER_BYTES), record: newer },
+      },
       { node: 'n3', response: { kind: 'absent' } },
       { node: 'n4', response: { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' } },
     ];
@@ -528,6 +545,7 @@ describe('the calls for operators', () => {
     };
     expect(await ownClient.verify(watch)).toEqual({ ...SUMMARY, differing: 7 });
     expect(found).toEqual([DIFFERENCE]);
+    // A limit of 0 means the default of 100.
     expect(await ownClient.verify({ ...watch, limit: 0 })).toEqual({ ...SUMMARY, differing: 100 });
     expect(await failureOf(ownClient.verify({ ...watch, limit: 10_001 }))).toMatchObject({
       code: 'INVALID_ARGUMENT',
@@ -582,7 +600,15 @@ describe('the calls for operators', () => {
       tombstone: true,
       value: text(''),
     });
-    const found = { kind: 'found', header: tombstone.subarray(0, 25), record: tombstone } as const;
+    const found = {
+      kind: 'found',
+      header: tombstone.subarray(0, HEADER_BYTES),
+      record: tombstone,
+    } as const;
+    /**
+     * Whether n1's tombstone is reported as hidden (dropped by tombstone GC) if the other replicas
+     * lack the key and have these horizons.
+     */
     const hiddenWith = async (...horizons: number[]): Promise<boolean | undefined> => {
       node.coordinator.copies = [
         { node: 'n1', response: found },
