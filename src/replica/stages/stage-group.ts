@@ -168,6 +168,7 @@ export class StageGroup {
     // otherwise win every race, and starve Paxos rounds.
     if (promises.of(write.key, write.keyHash) !== undefined) return false;
     if (current !== undefined && hasIntent(current)) return false;
+    // This leaves the ballot lease, which the check for ordinary writes covers.
     return promises.checkWrite(write, current) === undefined;
   }
 

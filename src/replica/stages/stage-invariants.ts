@@ -41,6 +41,7 @@ export function assertReleased(stage: Stage, group: RecordGroup, horizons: Horiz
     const current = currentOf(write, group);
     invariant(
       (current !== undefined && compareRecords(current, write.record) >= 0) ||
+        // A tombstone or expired value below the horizon counts as absent, and is not stored.
         horizons.hides(write.keyHash, write.record),
       'a committed stage would be released without its records',
     );

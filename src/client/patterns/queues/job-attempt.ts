@@ -116,6 +116,7 @@ export class JobAttempt<T> {
     const { connection, leaseMs, retries } = this.context;
     const hasWon = await this.#withRetries(() => this.#claim.take(this.found, leaseMs, retries));
     if (!hasWon) return false;
+    // Unlike the monotonic clock, `sleepClock` keeps running while the machine sleeps.
     const leaseAgeMs = connection.sleepClock.nowMs() - this.#leaseSendTime.sentAtSleepClockMs;
     if (leaseAgeMs < leaseMs / 2) return true;
     // After a slow response, little or none of the lease remains, so renew it before the job runs.
@@ -174,7 +175,7 @@ export class JobAttempt<T> {
     const job = { id, attempt: this.found.value.attempts + 1, signal };
     let abandon!: (result: undefined) => void;
     const abandoned = new Promise<undefined>((resolve) => (abandon = resolve));
-    const interrupt = (reason: unknown): void => {
+    const interruptWithGrace = (reason: unknown): void => {
       this.#cancelGrace ??= connection.timers.after(HANDLER_GRACE_MS, () => abandon(undefined));
       this.#abort(reason);
     };
@@ -182,7 +183,7 @@ export class JobAttempt<T> {
       const message = `The job has exceeded its time limit of ${timeoutMs} ms (timeoutMs).`;
       const error = new KvError('TIMED_OUT', message, TIMEOUT_DETAILS);
       const isFirstAbort = !signal.aborted;
-      interrupt(error);
+      interruptWithGrace(error);
       if (!isFirstAbort) return;
       this.#timeoutError = error;
       report(error, job);
@@ -192,7 +193,8 @@ export class JobAttempt<T> {
     // On `close`, interrupt the handler. If its signal fired earlier, it has already had time to
     // return, so abandon it at once.
     const onClose = {
-      abort: (reason: unknown) => (signal.aborted ? abandon(undefined) : interrupt(reason)),
+      abort: (reason: unknown) =>
+        signal.aborted ? abandon(undefined) : interruptWithGrace(reason),
     };
     linkToSignal(connection.closingSignal, onClose);
     const onStopDeadline = { abort: (reason: unknown) => this.#abort(reason) };
@@ -215,7 +217,7 @@ export class JobAttempt<T> {
   /** Fires the job's signal, unless it has fired already. */
   #abort(reason: unknown): void {
     if (this.#controller.signal.aborted) return;
-    // An abort ends the renewals, except during a grace period. Otherwise the lease could expire
+    // An abort ends the renewals. During a grace period they continue, or the lease could expire
     // before the handler returns, and other workers would assume a crash.
     if (this.#cancelGrace === undefined) this.#renewals?.stop();
     void Promise.resolve().then(() => (this.#isAborted = true));

@@ -1,7 +1,7 @@
-// A queue worker's cache of the oldest jobs that are due now or soon. Scans fill the cache, and a
-// watch keeps it current. A *full scan* starts at the beginning of the queue, and makes the cache
-// complete. It is expensive, so `FullScanSchedule` decides when one is allowed and when one is
-// needed.
+// A queue worker's cache of the oldest jobs that are due now or soon (within
+// `FULL_SCAN_INTERVAL_MS`). Scans fill the cache, and a watch keeps it current. A *full scan*
+// starts at the beginning of the queue, and makes the cache complete. It is expensive, so
+// `FullScanSchedule` decides when one is allowed and when one is needed.
 //
 // A job's key starts with the time at which the job was first due, and its `name` is that key as
 // text. A job is outside the cache for one of three reasons:
@@ -284,6 +284,7 @@ export class JobCache<T> {
     // The limit leaves room for the keys that will be skipped, and for one more key that shows
     // where the cache is truncated. Without a limit, the scan would prefetch another page.
     const limit = wanted + superseded.size + this.#postponed.size + 1;
+    // Fetch all keys in one page if possible.
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
     // Replicas always differ on jobs that are being processed, and QUORUM would reread those jobs
     // one by one. A worker that claims ranges therefore scans at ONE, unless it starts at the
@@ -357,7 +358,7 @@ export class JobCache<T> {
         this.#lastJobBytes = bytesOf(job.value);
         const wasUnread = unread.delete(name);
         if (wasUnread && !superseded.has(name)) {
-          // Another worker holds a lease on the job.
+          // Report a conflict if another worker holds a lease on the job.
           if (claimOf(job.value) && dueAtMs > this.nowMs()) ranges?.onConflict(name);
           if (name === first.name && dueAtMs <= this.nowMs()) found = job;
           else this.#trackJob(name, job, dueAtMs);
@@ -445,9 +446,9 @@ export class JobCache<T> {
 }
 
 /**
- * Parses the original due time from a job's key. A malformed key with too many digits would appear
- * to be due later than the jobs that follow it. So only as many digits as a timestamp has are read,
- * which is the length of `AFTER_LAST_KEY`.
+ * Parses the original due time from a job's key, or returns 0 if the key starts with no number. A
+ * malformed key with too many digits would appear to be due later than the jobs that follow it. So
+ * only as many digits as a timestamp has are read, which is the length of `AFTER_LAST_KEY`.
  */
 function parseOriginalDueAtMs(name: string): number {
   return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;

@@ -165,7 +165,10 @@ class JobDispatcher {
     return [...this.#waiters].filter(({ isClaiming }) => !isClaiming);
   }
 
-  /** Ignores errors of the watch. Scans take its place, and their errors reach the waiters. */
+  /**
+   * Restarts the watch after an error, without reporting it. Until then, periodic scans take its
+   * place, and their errors reach the waiters.
+   */
   async #runWatch(): Promise<void> {
     const { signal } = this.#stopping;
     while (!signal.aborted)

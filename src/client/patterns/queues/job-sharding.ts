@@ -4,7 +4,9 @@
 import { hash32 } from '../../../core/records/hash.js';
 import type { Connection } from '../../connection/connection.js';
 
-/** How long an idle worker waits before it takes a job that is assigned to another worker. */
+/**
+ * How long a worker without jobs of its own waits before it takes one assigned to another worker.
+ */
 export const STEAL_AFTER_MS = 50;
 /**
  * A worker that has claimed nothing for this long is busy or gone, and its jobs are assigned to

@@ -61,10 +61,9 @@ export function getQueueAdmin(queue: Queue<unknown>): QueueAdmin {
 }
 
 /**
- * Implements `kv.queue`. Each job is one key that holds all of its state, so every state change is
- * one compare-and-set and a crash leaves nothing half done. The key starts with the time at which
- * the job is first due. A scan therefore finds the oldest jobs first, and can stop before the
- * delayed ones.
+ * Implements `kv.queue`. Each job is one key that holds all of its state, so a worker claims,
+ * renews or requeues it with one compare-and-set. The key starts with the time at which the job is
+ * first due. A scan therefore finds the oldest jobs first, and can stop before the delayed ones.
  *
  * A job with a caller-supplied id also has an index entry, `id/ID`, which is written in the same
  * transaction. A job that runs out of attempts moves to `dead/` as a dead letter. A value that
@@ -87,6 +86,7 @@ export function createJobQueue<T>(
     runLinearizable(viewOf(jobs), /* options */ {}, (retry) =>
       commitConditionally(retry, items, [insert]),
     );
+  // The state `done` means that a job with this id has succeeded, and its id is still kept.
   const add = async (insert: JobInsert<T>): Promise<AddResult<JobState | 'done'>> => {
     // Due times use the cluster's clock, which is known only after the first handshake with a node.
     if (!connection.hasConnected) await connection.waitUntilConnected(context.timeoutMs);
@@ -270,6 +270,6 @@ async function inspectQueue<T>({
     if (value.dueAtMs < (oldest?.dueAtMs ?? Infinity))
       oldest = { key: jobKeyToText(key), dueAtMs: value.dueAtMs };
   }
-  stats.dead += await dead.count('');
+  stats.dead += await dead.count(/* prefix */ '');
   return { stats, oldestId: oldest && (parseCustomId(oldest.key) ?? oldest.key) };
 }

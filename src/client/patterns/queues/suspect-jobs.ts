@@ -29,8 +29,8 @@ const getRunningSuspects = perConnection((): RunningSuspects => new Map());
  */
 export class SuspectJobs<T> {
   /**
-   * The keys of the suspects that this worker has *deferred* until they may start, oldest first.
-   * The map is indexed by key text. They are not claimed, so any worker may run them.
+   * The suspects that this worker has *deferred* until they may start, oldest first. They are not
+   * claimed, so any worker may run them. Each entry maps a key's text to its bytes.
    */
   readonly #deferred = new Map<string, Uint8Array>();
   readonly #running: RunningSuspects;

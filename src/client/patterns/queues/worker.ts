@@ -111,7 +111,9 @@ class Worker<T> implements QueueWorker {
   #runningCount = 0;
   /** The attempts whose handlers have not ended yet. Only these count against `concurrency`. */
   readonly #handling = new LinkedList<JobAttempt<T>>();
+  /** The two loops and the attempts, which `stop` waits for. */
   readonly #tasks: TaskGroup;
+  /** Ends the main loop's sleep. */
   #wake: (() => void) | undefined;
   /**
    * Whether `#notify` was called during the current iteration, in which case the loop must not

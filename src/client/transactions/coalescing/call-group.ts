@@ -222,6 +222,7 @@ export class CallGroup<T = unknown, R = unknown> {
   #write: ClientOperation | undefined;
   /** The calls whose changes are being written; undefined while the group reads. */
   #writers: readonly QueuedCall<T, R>[] | undefined;
+  /** When the latest write was sent. */
   #writtenAtMs = 0;
   /** The group's permit from the commit window. Only commits need one. */
   #permit: Permit | undefined;
@@ -357,7 +358,7 @@ export class CallGroup<T = unknown, R = unknown> {
     const permit = (this.#permit = new Permit(
       connection.nowMs(),
       deadlineMs,
-      this.first.arrivedMs,
+      /* priority */ this.first.arrivedMs,
       this.retry.plan.timeoutMs,
     ));
     getRequestState(connection).commits.enter(permit, permit.arrivedMs);

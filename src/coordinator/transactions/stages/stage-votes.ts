@@ -52,6 +52,7 @@ export function mayVote(peer: PeerState, nowMs: number): boolean {
  */
 export class StageVotes extends InFlightRequest implements StageMessage {
   readonly source = 'stage';
+  /** The vote adds nothing to the coordinator's count of bytes in flight. */
   readonly bytes = 0;
   /** The key of the transaction's decision, which also identifies the stage. */
   readonly key: Uint8Array;

@@ -83,6 +83,9 @@ export interface BlockedByIntent {
  *
  * `prepared` is what the prepare phase found. `step` is set if the round belongs to a transaction.
  * `resolved` has the known outcomes (committed or aborted) of the attempts that placed intents.
+ *
+ * Only an ordinary write can return `ForgottenRequest`: the key no longer knows whether an earlier
+ * try of that write took effect.
  */
 export function decideWithIntents(
   request: LinearRequest,

@@ -35,7 +35,9 @@ import {
   type TransactionItem,
 } from '../transaction.js';
 
-/** The feature flag of nodes that can store stages. It changes the stored format. */
+/**
+ * The feature flag of nodes that can store stages, which earlier releases cannot read from disk.
+ */
 export const STAGED_COMMITS_FEATURE = 'staged-commits';
 
 /**
