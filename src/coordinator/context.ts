@@ -25,7 +25,7 @@ import type { HashedKey } from '../io/messages/peer.js';
 import type { RouteTable } from './peers/routes.js';
 import type { RequestTarget } from './validation.js';
 
-/** What staged commits need from the node. */
+/** What transactions that commit through stages need from the node. */
 export interface StagingPorts {
   readonly replica: Pick<
     LocalReplica,
@@ -44,7 +44,7 @@ export interface StagingPorts {
 
 /** What the node supplies when it creates its coordinator. */
 export interface CoordinatorOptions extends PeerStateOptions {
-  /** The size of the cache of chosen records. */
+  /** The size of the cache of the records that this node's last Paxos rounds have stored. */
   readonly chosenBytes: number;
   /** Scan tokens are valid only in this cluster. */
   readonly clusterId: string;
@@ -161,10 +161,11 @@ export interface IntentHandler {
    */
   waitFor(intent: Intent, waiter: IntentWaiter, scope: RequestScope): Promise<Decision>;
   /**
-   * Called by a round on a decision that cannot tell whether the stage has committed: a replica
-   * without the stage has restarted, and the replicas that would know are missing. Returns whether
-   * the round may decide without them. Every round asks, not only the stage's recovery, because the
-   * recovery may be queued behind another round on the same decision.
+   * Called by a Paxos round on a transaction's decision key, if the round cannot tell whether the
+   * transaction's stage has committed: a replica without the stage has restarted, and the replicas
+   * that would know are missing. Returns whether the round may decide without them. Every round
+   * asks, not only the stage's recovery, because the recovery may be queued behind another round on
+   * the same decision.
    */
   givesUpOnMissing(decision: HashedKey): boolean;
 }

@@ -96,8 +96,8 @@ export class NodeCoordinator implements Coordinator {
   execute(operation: Operation): void {
     const nowMs = this.context.clock.monotonicMs();
     const bytes = operation.key.length + operation.record.length;
-    // Send the waiting releases of earlier stages first, or this request could wait for them. A
-    // commit sends them together with its own stage.
+    // The releases of earlier stages wait briefly to share a message. Send them now, or this
+    // request could find its key still locked. A commit sends them together with its own stage.
     if (operation.kind !== 'commit') this.transactions.releases.flush();
     // `#start` runs only if admission control lets the request in, and may still reject it.
     const rejection =
@@ -312,7 +312,8 @@ export class NodeCoordinator implements Coordinator {
     );
     if (target instanceof KvError) return target;
     const id = readVersion(operation.options.requestId, 0);
-    // Replicas refuse a ballot that is too far ahead, but a ballot above this id could overflow.
+    // The round needs a ballot above the id. Replicas refuse one that is too far ahead, but at the
+    // highest possible time, computing that ballot could overflow.
     if (id.wallMs === MAX_WALL_MS)
       return new KvError(
         'CLOCK_DRIFT',

@@ -64,7 +64,7 @@ export class InFlight {
   #tickingCount = 0;
   /** No deadline is earlier than this. */
   #earliestDeadlineMs = Infinity;
-  #isSweepScheduled = false;
+  #isTickScheduled = false;
   #onEmpty: (() => void)[] = [];
 
   constructor(
@@ -93,7 +93,7 @@ export class InFlight {
     if (operation.needsTicks) this.#tickingCount++;
     if (operation.deadlineMs < this.#earliestDeadlineMs)
       this.#earliestDeadlineMs = operation.deadlineMs;
-    if (!this.#isSweepScheduled) this.#scheduleSweep();
+    if (!this.#isTickScheduled) this.#scheduleTick();
   }
 
   /**
@@ -149,18 +149,18 @@ export class InFlight {
     else this.#onEmpty.push(onEmpty);
   }
 
-  #scheduleSweep(): void {
-    this.#isSweepScheduled = true;
+  #scheduleTick(): void {
+    this.#isTickScheduled = true;
     this.timers.after(TICK_MS, () => {
-      this.#isSweepScheduled = false;
-      this.#sweep();
-      // A request that was added during the sweep has set the timer already.
-      if (this.count > 0 && !this.#isSweepScheduled) this.#scheduleSweep();
+      this.#isTickScheduled = false;
+      this.#tick();
+      // A request that was added during the tick has set the timer already.
+      if (this.count > 0 && !this.#isTickScheduled) this.#scheduleTick();
     });
   }
 
   /** Expires the requests whose deadline has passed, and calls `onTick` on the others. */
-  #sweep(): void {
+  #tick(): void {
     const nowMs = this.clock.monotonicMs();
     // Skip the walk if possible: there may be a thousand writes, which need nothing before their
     // deadline.
@@ -175,7 +175,7 @@ export class InFlight {
         request.onTick(nowMs);
       }
       // Responding to one request may cancel others. If that removed `next`, its link is gone and
-      // the walk must stop. Setting the earliest deadline to now ensures that the next sweep is not
+      // the walk must stop. Setting the earliest deadline to now ensures that the next tick is not
       // skipped, and visits the rest.
       if (next?.isInFlight === false) this.#earliestDeadlineMs = nowMs;
       request = next?.isInFlight === true ? next : undefined;

@@ -85,7 +85,8 @@ export function retryDuringMemberChange(
       const holdsTooMuch = cancels.size > maxOperations || retryableBytes > maxBytes;
       if (holdsTooMuch) return undefined;
       const nowMs = clock.monotonicMs();
-      // `list.before` is set while a change is switched: until the new replicas have their data.
+      // The retry period starts over with each new member list, and for as long as new replicas are
+      // copying their data. `list.before` is set during that phase.
       const wasCopyingData = lastLayout.list.before !== undefined;
       const hasNewList = lastLayout !== layout();
       if (hasNewList || wasCopyingData) retryPeriodStartMs = nowMs;

@@ -47,6 +47,7 @@ export function parseSchemaOption<T>(
   method: string,
   options: SchemaOptions<T> | undefined,
 ): StandardSchema<T> | undefined {
+  // `~standard` is the property that every Standard Schema has.
   if ('~standard' in Object(options))
     throw invalidArgument('options', `is a schema. Call ${method}(name, { schema })`);
   reportUnknown(connection, method, SCHEMA_OPTIONS, options);
@@ -121,7 +122,10 @@ export function createJsonNamespace<T>({ kv }: PatternContext, prefix: string): 
   return kv.namespace(prefix).withCodec(json<T>()).with({ consistency: 'QUORUM' });
 }
 
-/** Pads a number with zeros, so that keys sort in numeric order. */
+/**
+ * Pads a number with zeros, so that keys sort in numeric order. A safe integer has at most 16
+ * digits.
+ */
 export function formatSortable(count: number): string {
   return String(count).padStart(16, '0');
 }

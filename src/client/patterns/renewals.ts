@@ -15,7 +15,7 @@ const RETRY_MS = 100;
 export interface SendTime {
   /** By the monotonic clock, which stops while the machine sleeps. */
   readonly sentAtMs: number;
-  /** By the sleep clock, which also counts the time that the machine sleeps. */
+  /** By the connection's `sleepClock`, which also counts the time that the machine sleeps. */
   readonly sentAtSleepClockMs: number;
 }
 
@@ -79,6 +79,7 @@ export class Renewals {
     acquired: SendTime,
   ) {
     this.confirmed = acquired;
+    // After a sleep, the guard calls `renew`, and then `lose` unless a renewal confirms the lease.
     this.#stopSleepGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.confirmed.sentAtSleepClockMs,
       durationMs: lease.validMs,

@@ -237,7 +237,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     const { code } = this.lastError;
     if (!this.isRetryable(code)) return this.drain();
     if (code === 'CLOCK_DRIFT') {
-      // The pause must last until the clocks of the nodes are measured again.
+      // The pause of at least two timer ticks leaves time to measure the clocks of the nodes again.
       this.connection.resyncClock();
       return this.pause(nowMs, 2 * REQUEST_TICK_MS);
     }
@@ -291,8 +291,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    * Stops making attempts. Gives up now, unless an earlier attempt is still in flight.
    *
    * For example, the attempt at n1 is slow, and n2 rejects the hedged attempt. n1 may still
-   * succeed: n2 may run an older release, and nodes are stricter with a write that is not fresh, as
-   * a hedge never is.
+   * succeed: n2 may run an older release, or may have been stricter because a hedged write is never
+   * fresh.
    */
   protected drain(): void {
     if (!this.tried.some(isInFlight)) return this.giveUp();

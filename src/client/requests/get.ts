@@ -22,7 +22,10 @@ import { isWriteLost, buildStaleError } from './stale-reads.js';
  * earlier writes of the key have ended.
  */
 export class ClientGet<R> extends ClientOperation<R | undefined> implements WriteFollower {
-  /** This get's entry in its key's call order. Set only while it waits for earlier writes. */
+  /**
+   * This get's entry in the connection's ordered list of calls for its key. Set only while it waits
+   * for earlier writes.
+   */
   #orderEntry: CallListEntry | undefined = undefined;
   /** A response that arrived before the earlier writes ended. */
   #heldResponse:
@@ -53,6 +56,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     return this.plan.level === 'ONE' || isLocal(this.plan.level);
   }
 
+  /** Notes which writes the result must reflect. Returns true, because a get is sent at once. */
   override joinKeyOrder(): boolean {
     if (!isOrdered(this.plan)) return true;
     const { order, recentWrites } = this.shared;
@@ -63,6 +67,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       this.plan.level,
       this.connection,
     );
+    // Calls from separate callers, as in the HTTP gateway, do not wait for each other.
     if (this.plan.isIndependent) return true;
     // If the key has unfinished writes, this returns an entry, and `onWritesEnded` is called later.
     this.#orderEntry = order.follow(this.key, this.keyHash, this);
@@ -144,6 +149,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     const isNewEnough =
       fields && compareVersions(fields.changed ?? fields.version, requiredVersion) >= 0;
     if (isNewEnough) return this.#deliver(response, fields);
+    // The response is too old. Use the connection's own write as the result if possible, and
+    // otherwise read again.
     const writtenRecord =
       this.#newestWrite &&
       recordFromOwnWrite(this.#newestWrite, this.plan, this.connection.wallMs());

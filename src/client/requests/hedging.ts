@@ -31,6 +31,7 @@ export class Hedging {
 
   /**
    * Returns when to call {@link chooseHedgeNode} next, for an attempt sent to `node` at `sentAtMs`.
+   * That is when the node would become silent, but no sooner than the request timer's next tick.
    */
   nextCheckMs(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): number {
     const silentAtMs =
@@ -70,6 +71,7 @@ export class Hedging {
     const { callClass } = request;
     const { health } = node;
     const { lagging, router } = this.connection;
+    // A large message in transit counts as progress.
     if (node.link.isTransferring === true) health.onTransferring(nowMs);
     const lastProgressMs = health.lastProgressMs(callClass, sentAtMs);
     const silentAtMs = lastProgressMs + probeAfterMs(node, callClass);
@@ -85,7 +87,8 @@ export class Hedging {
     if (callClass === 'commit' && health.isOnlyBusy(silentAtMs, maxWaitMs, nowMs)) return undefined;
     const longSilenceMs = health.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS);
     const isLongSilent = nowMs - lastProgressMs >= longSilenceMs;
-    // The node has responded to a later probe, but for a long time to no request of this class.
+    // The request may be lost if the node has responded to a probe that was sent after it, but has
+    // long responded to no request of this class.
     const mayBeLost =
       isLongSilent && health.respondedToProbeAfter(sentAtMs) && !usesPaxos(callClass);
     if (!health.isLagging && !mayBeLost) return undefined;

@@ -5,7 +5,10 @@
 import type { ErrorCode } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
 
-/** An occasion to replace a write's version. An error code stands for a retry after that error. */
+/**
+ * An occasion to replace a write's version: the connection's first handshake, the end of a wait for
+ * earlier writes of the key or for a permit, or a retry after the error with that code.
+ */
 export type VersionEvent = 'connected' | 'waited-for-key' | 'waited-for-permit' | ErrorCode;
 
 export interface VersionState {
@@ -47,11 +50,12 @@ export function nextVersion(event: VersionEvent, write: VersionState): NextVersi
     return event === 'CLOCK_DRIFT' ? (write.belowLaterWrite ?? 'renew') : 'keep';
   }
   if (event === 'CLOCK_DRIFT') return 'renew';
-  // The key's deduplication table may no longer reach back to the version. Or the key holds a
-  // non-LINEARIZABLE write from a clock that is ahead of ours.
+  // REFUSED means that the version is too low. Either the key's deduplication table no longer
+  // reaches back to the version, or the key holds a non-LINEARIZABLE write from a clock that is
+  // ahead of ours.
   if (event === 'REFUSED') return write.wasOnlyDelayed ? 'keep-at-any-age' : 'renew';
-  // Each key has a minimum version for LINEARIZABLE requests. While this write waited, a write at
-  // another level or a node with an older release may have raised that minimum.
+  // Each key has a minimum version for LINEARIZABLE requests (its floor). While this write waited,
+  // a write at another level or a node with an older release may have raised that minimum.
   const hasWaited = event === 'waited-for-permit' || event === 'OVERLOADED';
   return hasWaited && write.isLinearWrite ? 'renew' : 'keep';
 }

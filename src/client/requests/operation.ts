@@ -87,7 +87,9 @@ export abstract class ClientOperation<R = unknown>
    */
   readonly keyHash: KeyHash;
   readonly callClass: CallClass;
-  /** Whether the request goes to the preferred coordinator of its key's replicas. */
+  /**
+   * Whether the request goes to the one coordinator that the SDK prefers for its key's replicas.
+   */
   readonly sharesCoordinator: boolean;
   /** The options sent to the node. They start as `plan`, the caller's validated options. */
   options: CallOptions;
@@ -163,8 +165,8 @@ export abstract class ClientOperation<R = unknown>
 
   /**
    * Whether the write counts against its key's limit on LINEARIZABLE writes. The renewal of a lease
-   * is exempt, because other callers' attempts to take the lock could use up that limit. If the key
-   * then forgets a renewal, the holder simply sends another.
+   * is exempt, because other callers' attempts to take the lock could use up that limit. If the
+   * key's deduplication table then forgets a renewal, the holder simply sends another.
    */
   get needsKeyWindow(): boolean {
     return this.isLinearWrite && !this.plan.keepsLease;
@@ -248,6 +250,7 @@ export abstract class ClientOperation<R = unknown>
     this.shared.window.markInFlight(this);
     if (this.hasWaited) this.updateVersion('waited-for-permit');
     const remainingMs = this.deadlineMs - nowMs;
+    // `| 0` truncates to whole milliseconds.
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
     if (remainingMs > 0 && !this.#exceedsLatestTime(this.version)) this.begin(nowMs);
     else this.timeOut();
@@ -386,6 +389,7 @@ export abstract class ClientOperation<R = unknown>
     return this.#isResend || this.isVersionPinned;
   }
 
+  /** Whether `version` is too late for a write that relies on an earlier read. */
   #exceedsLatestTime(version: Version): boolean {
     const { latestWallMs } = this.plan;
     return latestWallMs !== undefined && version.wallMs > latestWallMs;
@@ -411,6 +415,7 @@ export abstract class ClientOperation<R = unknown>
     const ageMs = this.connection.nowMs() - this.arrivedMs;
     // How far the version's timestamp was behind the cluster's time when the request was made.
     const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
+    // `maxLagMs` is the highest age of the version that nodes accept, or 0 for no limit.
     const hasOutlivedLimit = maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS);
     const isDelayMainCause = clockErrorMs < ageMs / 2;
     return hasOutlivedLimit && isDelayMainCause;

@@ -49,9 +49,9 @@ export interface PageRetryOptions extends PageOptions {
 }
 
 /**
- * The attempts to fetch one page. Pages bypass the connection's request window, and the timer that
- * its requests share. Each page therefore has its own timer. Any exception from a
- * subclass fails the request.
+ * The attempts to fetch one page. Pages bypass the connection's request window, and with it the
+ * timer that the window's requests share. Each page therefore has its own timer. Any exception from
+ * a subclass fails the request.
  */
 export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   // Routing and hedging read these fields. A page is routed like a get, joins no batch of writes,

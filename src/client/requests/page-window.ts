@@ -20,8 +20,12 @@ import { REQUEST_WINDOW } from '../connection/tuning.js';
  *    rejection.
  */
 export class PageWindow {
+  /** The adaptive size of the window: it starts at one replica's queue, and has an upper bound. */
   readonly #limit = new AimdWindow(SCAN_QUEUE_COST, REQUEST_WINDOW.calls * SCAN_QUEUE_COST);
-  /** The window counts a page's cost in a replica's queue (see `PAGE_COST`) as its `bytes`. */
+  /**
+   * The size that `#window` enforces, which `leave` updates from `#limit`. Here, `bytes` are not
+   * bytes but a page's cost in a replica's queue: its limit on records, plus a fixed amount.
+   */
   readonly #size = { calls: REQUEST_WINDOW.calls, bytes: SCAN_QUEUE_COST };
   readonly #window = new Window(this.#size, OldestFirstQueue);
   /** Whether a node has rejected a page since the last time that no page was waiting. */
@@ -65,6 +69,7 @@ export class PageWindow {
     this.connection.timers.after(WORK_SLICE_MS, () => {
       const nowMs = this.connection.nowMs();
       for (let cost = 0; cost < SCAN_QUEUE_COST && this.#hasFreePermit && !this.#hasRejection;)
+        // Infinity ends the loop when no page is waiting.
         cost += this.#window.admitFirst(nowMs)?.bytes ?? Infinity;
       this.#isPacing = false;
       this.#paceWaitingPages();

@@ -20,8 +20,11 @@ export class RequestState {
    * request window of commits would not finish within their timeouts.
    */
   readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
+  /** Makes the calls for one key take effect in the order in which they were made. */
   readonly order = new KeyOrder();
+  /** The operations of batches that have not been started yet. */
   readonly backlog = new Backlog();
+  /** The versions of the connection's latest writes, for read-your-writes. */
   readonly recentWrites = new RecentWrites();
   readonly #callLimits = new RequestLimits();
   readonly #leaseLimits = new RequestLimits();
@@ -39,6 +42,9 @@ export class RequestState {
     return this.#callLimits.permits.waiting + this.pages.waiting + this.commits.waiting === 0;
   }
 
+  /**
+   * Requests that renew or end a lease have limits of their own, so that load cannot delay them.
+   */
   limitsOf(keepsLease: boolean): RequestLimits {
     return keepsLease ? this.#leaseLimits : this.#callLimits;
   }

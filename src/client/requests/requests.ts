@@ -1,5 +1,8 @@
 // The single-key write requests (put, delete, compare-and-set and counter addition), and the query
 // behind `kv.outcome`. Their base class, `ClientOperation`, handles sending, retries and errors.
+//
+// The *call order* (`shared.order`) makes a connection's calls for one key take effect in the order
+// in which they were made. It may hold a write back, or skip it in favor of a later one.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { unpackSum, withoutSum } from '../../core/paxos/addition.js';
@@ -75,6 +78,10 @@ export interface RecordReader<R> {
 
 /** The base class of all single-key writes. */
 abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
+  /**
+   * How the call order treats the write. `stamped`: its version orders it. `linear`: it is
+   * LINEARIZABLE, and waits for earlier writes. `conditional`: Paxos rounds order it.
+   */
   abstract readonly writeKind: WriteKind;
   // These are set only by the constructor, because field initializers would cost each write an
   // extra function call.
@@ -246,7 +253,14 @@ export class ClientWrite extends StampedWrite<Written> {
     };
     const { tombstone, value } = decodeRecord(this.record) as RecordFields;
     try {
-      new ClientWrite(connection, this.key, tombstone ? undefined : value, plan, sink, 0).submit();
+      new ClientWrite(
+        connection,
+        this.key,
+        tombstone ? undefined : value,
+        plan,
+        sink,
+        /* index */ 0,
+      ).submit();
     } catch {
       // The `expiresAtMs` of the write has passed.
       giveUp(error);
@@ -314,7 +328,7 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
     private readonly reader: RecordReader<Entry<V>>,
     sink: ResultSink<CasResult<V>>,
   ) {
-    super(connection, key, value, plan, sink, 0);
+    super(connection, key, value, plan, sink, /* index */ 0);
   }
 
   protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
@@ -376,7 +390,7 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
     };
     // The record has no use for a value, so it is normally a tombstone. But a tombstone cannot
     // carry a time to live, so an empty value is sent in that case.
-    super(connection, key, hasTtl ? NO_BYTES : undefined, addPlan, sink, 0);
+    super(connection, key, hasTtl ? NO_BYTES : undefined, addPlan, sink, /* index */ 0);
     // Undo the base class's age limit on the version. It is unnecessary here, because the node
     // counts the time to live from its own clock.
     this.options = addPlan;
@@ -384,7 +398,7 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
 
   protected override succeed(response: NodeResponse): void {
     const { result, version } = response;
-    // The node reports the counter's new value inside the version field.
+    // The node packs the counter's new value into the version field.
     if (result === RESULT_CODES.added && version !== undefined)
       return this.end({ sum: unpackSum(readVersion(version, 0)) }, undefined);
     // Nothing was added. Unless the response is an error, the caller falls back to compare-and-set.

@@ -22,7 +22,9 @@ export class ScanPage<T extends { readonly token: Uint8Array }>
   extends RetriedPage<T>
   implements WindowTicket
 {
+  /** Whether the page is `outside` the window, `waiting` for a permit, or `running` with one. */
   state: WindowTicket['state'] = 'outside';
+  /** What the page counts against the window: not bytes, but its cost in a replica's queue. */
   readonly bytes: number;
   readonly arrivedMs: number;
   #sentAtMs = 0;
@@ -41,6 +43,7 @@ export class ScanPage<T extends { readonly token: Uint8Array }>
     this.arrivedMs = connection.nowMs();
   }
 
+  /** Called by the window when the page gets a permit. */
   start(nowMs: number): void {
     const hasWaited = this.#cancelWait !== undefined;
     this.#stopWaiting();
@@ -48,6 +51,7 @@ export class ScanPage<T extends { readonly token: Uint8Array }>
     else this.runOrFail(() => (this.phase === 'queued' ? super.begin(nowMs) : super.retry(nowMs)));
   }
 
+  /** Called by the window when it sheds the waiting page under overload. */
   refuse(): void {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
     const message = `no page after a wait of ${waitedMs} ms: this connection is being given more scans than the cluster can handle`;

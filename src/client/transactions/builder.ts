@@ -128,8 +128,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
     const { connection, profile } = this.#view;
     checkOptions(connection, 'transaction.commit', DEADLINE_OPTIONS, options);
-    // Under overload, reject the call now. The commit window would do so only after half of the
-    // call's CPU time has been spent.
+    // Under overload, reject the call now. The connection's window for commits would reject it too,
+    // but only after the call had used half of the CPU time that it needs.
     const rejection = rejectIfCommitsFull(connection, options.timeoutMs ?? profile.write.timeoutMs);
     if (rejection !== undefined) return rejection;
     const items = [...this.#contents.items.values()];

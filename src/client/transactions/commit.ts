@@ -74,8 +74,8 @@ export type CommitListener = (request: ClientOperation, response: Promise<unknow
 
 /**
  * Sends one commit on behalf of the calls `writers`. The commit consists of `items`, plus the items
- * of queue jobs and stream appends in `expansion`. Returns undefined in the cases that
- * {@link CallGroup.writeUnlessAbandoned} describes.
+ * of queue jobs and stream appends in `expansion`. Returns undefined if a writer has timed out or
+ * been canceled, or if the commit failed after the latest timestamp that `expansion` allows.
  */
 export async function sendCoalescedCommit<T, R>(
   group: CallGroup<T, R>,

@@ -1,5 +1,7 @@
-// Commits a conditional transaction, as built by `kv.transaction().check(…).put(…)`.
-// It is queued for each of its keys, so that it does not conflict with the connection's own calls.
+// Commits a conditional transaction, as built by `kv.transaction().check(…).put(…)`. It is queued
+// for each of its keys, so that it does not conflict with the connection's own calls. The calls at
+// the front of those queues run as a *group*. An *expansion* holds the checks and writes that a
+// transaction's queue jobs and stream appends add to its commit.
 
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { meetsExpectation } from '../../core/paxos/linear-decision.js';
@@ -81,13 +83,15 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
       }
       return;
     }
+    // Builds the result if the response is lost, and a query shows that the commit took effect.
     first.task.resultIfApplied = async (write) => {
       await expansion.confirm?.(write);
       return { kind: 'committed', ...write, reads: [] };
     };
     const outcome = await sendCoalescedCommit(group, [first], first.task.items, expansion);
     // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
-    // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.
+    // 'aborted' means a conflict with another transaction. Either way, the call stays queued for
+    // another group.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
     if (outcome.kind === 'committed') return first.done(outcome);
     // The check of `outcome.item` failed. If the check belongs to a job or an append, another

@@ -102,6 +102,7 @@ export async function expandInserts(
   inserts: readonly PatternInsert[],
 ): Promise<Expansion> {
   if (inserts.length === 0) return { items: [] };
+  // By `conflictsOn`. An insert without one gets a group of its own, under a unique number.
   const groups = new Map<unknown, [PatternInsert, ...PatternInsert[]]>();
   for (const insert of inserts) {
     const group = groups.get(insert.conflictsOn);

@@ -18,14 +18,15 @@ interface AppliedWrite {
 
 /** A queued task whose result can be computed without the response to its write. */
 export interface RecoverableTask<R> {
-  /** The strategy sets this before each write that contains the task's change. */
+  /** The code that runs the task sets this before each write that contains the task's change. */
   resultIfApplied?: ((write: AppliedWrite) => R | Promise<R>) | undefined;
 }
 
 /**
- * Like {@link enqueue}, but queries the outcome of a write whose response was lost. If the write
- * was not applied, the call fails. A retry would break the call order, because later calls on the
- * same keys have run in the meantime.
+ * Like {@link enqueue}, which runs `task` once it has reached the front of the connection's queues
+ * for the keys `names`. But this also queries the outcome of a write whose response was lost. If
+ * the write was not applied, the call fails. A retry would break the call order, because later
+ * calls on the same keys have run in the meantime.
  */
 export function enqueueAndRecover<T extends RecoverableTask<R>, R>(
   retry: RetryContext,

@@ -115,7 +115,7 @@ const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
       // Once the group has such an update, a joining update may use only keys of the first update.
       if (anyNeedsOneVersion && !names.every((name) => first.names.includes(name))) return false;
       for (const name of names) keyNames.add(name);
-      // Assume the worst case for inserts: a job with an id takes two keys.
+      // Assume the worst case for inserts: a job with an id takes two keys. A guard takes one.
       extraKeyCount += 2 * inserts.length + (guard ? 1 : 0);
       return keyNames.size + extraKeyCount <= MAX_TRANSACTION_KEYS;
     };

@@ -27,8 +27,8 @@ export class BallotBound {
     /**
      * The highest version that has preempted the request, encoded. Empty if none has. Replicas
      * normally reject a ballot that is far ahead of their clocks, but a faulty clock may have put
-     * this version there. Each prepare therefore includes it, and replicas allow a ballot just
-     * above it.
+     * this version there. Each prepare therefore includes this version, and replicas allow a ballot
+     * just above it.
      */
     public preemptedBy: Uint8Array,
   ) {
@@ -66,7 +66,7 @@ export function chooseBallot(
   const nowMs = clock.wallMs();
   const isWithinDrift = stamp.wallMs <= maxAcceptedWallMs(nowMs, maxDriftMs);
   if (isWithinDrift && compareVersions(stamp, lowerBound) > 0) return stamp;
-  return createVersionAbove(lowerBound, nowMs, random.bytes(8));
+  return createVersionAbove(lowerBound, nowMs, /* writer */ random.bytes(8));
 }
 
 /**

@@ -1,5 +1,9 @@
 // What a round must never propose. These checks compare a proposal with the record that it builds
 // on, independently of the code that computed it. They run before any replica is sent the proposal.
+//
+// In a transaction, a `decide` step writes or deletes the decision, and a `resolve` step replaces
+// an intent with the key's final value. `isThorough` is true only in tests, which also run the
+// costly checks.
 
 import { invariant, isThorough } from '../../core/invariant.js';
 import { changedVersionOf, hasIntent } from '../../core/records/record.js';
@@ -11,7 +15,8 @@ import type { StepOptions } from './linear-task.js';
 
 /**
  * `found` is the record that the prepare phase found, and `proposed` is the record that would
- * replace it. `resolved` lists the transaction attempts whose outcome the request knows.
+ * replace it. `step` is set if the round belongs to a transaction. `resolved` lists the transaction
+ * attempts whose outcome the request knows.
  */
 export function assertMayPropose(
   key: Uint8Array,
@@ -53,6 +58,7 @@ export function assertMayPropose(
 
 function assertSameDecision(key: Uint8Array, found: Uint8Array, proposed: Uint8Array): void {
   const before = decodeDecision(key, found);
+  // There is no decision yet, or it is no longer known. `applied` below means committed.
   if (before === undefined || before.kind === 'forgotten') return;
   const after = decodeDecision(key, proposed);
   invariant(
@@ -64,8 +70,9 @@ function assertSameDecision(key: Uint8Array, found: Uint8Array, proposed: Uint8A
 }
 
 /**
- * A step may skip the prepare only at the lowest ballot that may decide or apply an intent, or to
- * delete a chosen decision (../transactions/README.md).
+ * A step with a `firstBallot` skips the prepare phase. That is safe if no lower ballot can have
+ * written the decision or resolved the intent, or if the step deletes a decision that is already
+ * chosen (../transactions/README.md). `base` is the record that the step assumes instead.
  */
 export function assertMaySkipPrepare({
   step,

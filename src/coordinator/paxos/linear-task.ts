@@ -35,7 +35,7 @@ export interface LinearTask {
 
 /**
  * Describes one step of a transaction. Each step is a Paxos write to one key. The task's `change`
- * is then a plain read, and `step` says what to write instead. A transaction does this:
+ * is then `read`, and `step` says what to write instead. A transaction does this:
  *
  * 1. It locks each key with an intent.
  * 2. It writes its decision.

@@ -90,7 +90,8 @@ export class RoundBatch<Member extends BatchMember> {
       const base = record ?? prepared.record;
       // The replicas have checked only that the ballot is above the key's last change. A stamp may
       // be below that change, which may be another node's write, or a transaction whose intent an
-      // earlier member has applied. Such a stamp must not be used.
+      // earlier member has applied. Such a stamp must not be used. For a key without a record, the
+      // horizon stands in for its last change.
       if (isWrite && stamps.length > 0)
         versions.dropBelow(base ? changedVersionOf(base) : prepared.horizon);
       // The version of this write. Undefined means that it uses the ballot.

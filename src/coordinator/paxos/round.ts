@@ -122,7 +122,9 @@ export class Round implements PrepareCall, GuardedRound {
    * arrive.
    */
   #overdue: Slots = NO_SLOTS;
-  /** When the last call was sent, by the clock of {@link CoordinatorContext.hedging}. */
+  /**
+   * When the last call was sent, by the clock `activeTimeMs`, which leaves out event loop stalls.
+   */
   #lastCallMs = 0;
   /** The near replicas. There are none unless the round is guarded. */
   #near: Slots = NO_SLOTS;
@@ -144,7 +146,10 @@ export class Round implements PrepareCall, GuardedRound {
     private readonly events: RoundEvents,
     { operation, keyHash, route }: RequestTarget,
     ballot: Version,
-    /** The highest version for which a replica refused an earlier ballot; empty if none has. */
+    /**
+     * The highest version that preempted an earlier round of the request, or empty. Replicas accept
+     * a ballot just above it, even if that is far ahead of their clocks.
+     */
     readonly above: Uint8Array,
     /** The record that this coordinator chose last for the key, if it is cached. */
     private readonly lastChosen: Uint8Array | undefined,
@@ -335,8 +340,8 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Whether a majority of the replicas in this node's zone could answer without the record. The
-   * local replica cannot, because its reads wait for its accept.
+   * Whether a majority of the replicas in this node's zone could respond to a read without the
+   * record. The local replica cannot, because its reads wait for its accept.
    */
   #mayLocalQuorumMiss(): boolean {
     const { peers } = this.#route;
@@ -370,7 +375,8 @@ export class Round implements PrepareCall, GuardedRound {
       const { horizon, staged, hasRestarted } = response;
       this.prepared.recordPromise(slot, record, horizon, staged, hasRestarted);
       this.responses[slot] = toPromiseResponse(record);
-      // Only a majority can tell whether a stage may have committed.
+      // `staged` means that this is a decision's key, and the replica holds that transaction's
+      // stage. Only a majority can tell whether the stage may have committed.
       if (staged !== undefined && this.isGuarded) this.#fallBackToUnguarded();
     } else {
       this.responses[slot] = response;
@@ -531,9 +537,10 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Call this once a majority has promised. A stage commits if a majority of all replicas has it,
-   * which the promises so far may not show. In that case, this sends the prepare to the remaining
-   * replicas. Returns the state of the prepare phase.
+   * Call this once a majority has promised. It matters only for a round on the decision of a
+   * transaction that uses stages. A stage commits if a majority of all replicas has it, which the
+   * promises so far may not show. In that case, this sends the prepare to the remaining replicas.
+   * Returns the state of the prepare phase.
    */
   #askRestForStage(): PrepareTally['verdict'] {
     if (!this.#mayYetFindStage) return 'promised';

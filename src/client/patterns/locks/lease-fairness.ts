@@ -13,7 +13,7 @@ export const LEASE_POLL_MS = 200;
  */
 const SKIP_QUEUE_MS = 20;
 
-/** Describes how a lease was acquired. */
+/** Describes how a lease was acquired. `sentAtMs` is when the write that acquired it was sent. */
 export interface LeaseAcquisition extends SendTime {
   /**
    * The node's signal that it was this waiter's turn to acquire the lease. It says whether others
@@ -23,7 +23,7 @@ export interface LeaseAcquisition extends SendTime {
 }
 
 interface RecentRelease {
-  /** When the current streak began. */
+  /** When the current streak began: see {@link LeaseFairness}. */
   readonly heldSinceMs: number;
   readonly releasedAtMs: number;
   /** When the lease last appeared to be uncontended, or -Infinity if others were waiting. */

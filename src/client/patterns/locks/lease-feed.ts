@@ -24,6 +24,7 @@ export class LeaseFeed {
    */
   #isFetching = false;
   #lastEventAtMs = -Infinity;
+  /** Whether the previous event was a `reset`, with which the watch starts over. */
   #wasReset = false;
 
   constructor(

@@ -48,8 +48,8 @@ export class LeaseObserver {
   read(
     options: Pick<ReadOptions, 'signal' | 'timeoutMs'>,
   ): Promise<Entry<LeaseRecord> | undefined> {
-    // Only the first read asks for the record's age. After that, the version shows whether it has
-    // changed.
+    // Only the first read asks for the record's age, which `lockAgeOf` later returns. After that,
+    // the version shows whether it has changed.
     const lockAge = this.#version === undefined;
     this.#holder = undefined;
     return this.kv.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE', lockAge });

@@ -34,24 +34,27 @@ export interface LeaseRecord {
  */
 export const HANDOVER_RECORD: LeaseRecord = { holder: '', ttlMs: 0 };
 
+const HANDOVER_STORAGE_TTL_MS = 60_000;
 const WEEK_MS = 7 * 86_400_000;
 
 /**
- * Returns the TTL with which a record is stored. It needs one because a holder may crash,
- * waiters may give up, and a lock that is named after, say, an order is never requested again.
+ * Returns the TTL with which a record is stored. Without a TTL, the record of a crashed holder, or
+ * a handover record whose waiters gave up, could stay forever: a lock that is named after, say, an
+ * order is never requested again.
  *
  * Storage TTLs depend on wall clocks, which must not decide when a lease expires
  * (lease-observer.ts). A holder's record is therefore kept a week longer than its lease, far more
  * than the error of a wrong time zone. Each renewal restarts that time. If {@link HANDOVER_RECORD}
  * expires early, a waiter merely loses its place in the queue.
  *
- * A test store's shared clock can jump by any amount, so there a holder's record has no TTL.
+ * `isClockShared` is set for a test store, whose clock a test can advance by any amount. There, a
+ * holder's record has no TTL.
  */
 export function storageTtlOf(
   record: LeaseRecord,
   isClockShared = false,
 ): { readonly ttlMs?: number } {
-  if (record === HANDOVER_RECORD) return { ttlMs: 60_000 };
+  if (record === HANDOVER_RECORD) return { ttlMs: HANDOVER_STORAGE_TTL_MS };
   return isClockShared ? {} : { ttlMs: record.ttlMs + WEEK_MS };
 }
 
@@ -71,7 +74,9 @@ export function fencingTokenOf({ version, value }: Entry<LeaseRecord>): string {
   return value.token ?? formatVersion(version);
 }
 
-/** A Kv whose reads take the internal option `lockAge`. */
+/**
+ * A Kv whose reads take the internal option `lockAge`, which asks how long a record is unchanged.
+ */
 export interface LeaseKv extends Kv<LeaseRecord> {
   getEntry(
     key: Key,

@@ -79,7 +79,7 @@ export class Lease {
   #releaseResult: Promise<boolean> | undefined;
 
   constructor(
-    /** A view from `forLease`. */
+    /** A view from `forLease`, whose requests do not wait behind those of the application. */
     private readonly kv: LeaseKv,
     private readonly connection: Connection,
     private readonly config: LeaseConfig,
@@ -109,7 +109,10 @@ export class Lease {
     return this.#lost.signal;
   }
 
-  /** After a sleep, this may be false until the next renewal, although `signal` has not fired. */
+  /**
+   * After the machine has slept, this may be false until the next renewal, although `signal` has
+   * not fired.
+   */
   get held(): boolean {
     const { confirmed, isStopped } = this.#renewals;
     const ageMs = this.connection.sleepClock.nowMs() - confirmed.sentAtSleepClockMs;
@@ -222,9 +225,9 @@ export class Lease {
     // took the lease over during that sleep, and the lease counts as held after all.
     const wasHeldIgnoringSleep = !this.#renewals.isStopped && this.#renewals.remainingMs > 0;
     this.#stop();
-    // Nodes queue the clients that wait for a lease. If others were waiting when this lease was
-    // acquired, leave a handover record that keeps newcomers from overtaking them. Otherwise delete
-    // the key, by writing undefined.
+    // Nodes queue the clients that wait for a lease. `turn` is the node's signal that let this
+    // holder acquire it. If others were waiting then, leave a handover record that keeps newcomers
+    // from overtaking them. Otherwise delete the key, by writing undefined.
     const { turn, sentAtMs } = this.acquisition;
     const hasWaiters =
       turn?.hasOtherWaiters === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;

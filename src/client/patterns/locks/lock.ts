@@ -53,6 +53,8 @@ export class Leases {
   readonly #timeoutMs: number;
 
   constructor(view: View<unknown>) {
+    // `isLockRequest` routes to the replica that queues a lock's waiters. `isStep` allows requests
+    // while the connection is closing, which is when it releases its leases.
     this.#kv = view.withCodec(leaseCodec).withPlan({ isLockRequest: true, isStep: true }).toKv();
     this.#connection = view.connection;
     this.#timeoutMs = view.profile.write.timeoutMs;
@@ -86,7 +88,8 @@ export class Leases {
     const config = { ...buildLeaseConfig('lock', name, options), minRequestMs: this.#timeoutMs };
     const startMs = this.#connection.nowMs();
     const lease = await acquireLease(this.#kv, this.#connection, config);
-    // The holder counts from its request, but the TTL began only after the wait.
+    // The remote holder counts `validForMs` from before this call, but the TTL began only after the
+    // wait. `detach` stops the renewals here, and returns when the lease was written.
     const waitedMs = lease.detach() - startMs;
     const validForMs = Math.floor((waitedMs + config.ttlMs) * HOLD_TTL_FRACTION);
     return { token: lease.token, validForMs };

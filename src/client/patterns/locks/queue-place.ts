@@ -13,8 +13,8 @@ import { POLL_TIMEOUT_MS, POLL_WAIT_MS } from '../../keys/watch/watch-part.js';
  */
 export class QueuePlace {
   /**
-   * Orders the waiters by arrival. Every call sends the same ticket, so the place survives a lost
-   * race for the lock and a node failure.
+   * A version that orders the waiters by arrival. Every call sends the same ticket, so the place
+   * survives a lost race for the lock and a node failure.
    */
   readonly #ticket: Uint8Array;
   readonly #failedNodes = new Set<NodeState>();

@@ -17,6 +17,7 @@ export interface RemoteLock {
 export interface LockHolder {
   /** The fencing token, which is also the version at which the lock was acquired. */
   readonly token: string;
+  /** How the holder describes itself: the option `as` of `kv.lock`. */
   readonly as: string | undefined;
   /** An estimate from wall clocks, which never decide who holds a lock. */
   readonly expiresAtMs: number;
@@ -29,7 +30,7 @@ export async function readLockHolder(
   nowMs: number,
 ): Promise<LockHolder | undefined> {
   const entry = await kv.getEntry(key, { consistency: 'LINEARIZABLE' });
-  // The handover record of a released lock has a TTL of 0.
+  // A released lock has either no record, or a record with a TTL of 0.
   if (!entry?.value.ttlMs) return undefined;
   const expiresAtMs = entry.version.wallMs + entry.value.ttlMs;
   if (expiresAtMs <= nowMs) return undefined;
@@ -42,6 +43,7 @@ export async function renewRemoteLock(
   key: string,
   token: string,
 ): Promise<RemoteLock | undefined> {
+  // Until now, the token may have been only the record's version, which this write changes.
   const record = await replaceOwnRecord(kv, key, token, (current) => ({ ...current, token }));
   return record && { token, validForMs: Math.floor(record.ttlMs * HOLD_TTL_FRACTION) };
 }
@@ -70,7 +72,8 @@ async function replaceOwnRecord(
     const options = { ...(next && storageTtlOf(next)), expect: { version: entry.version } };
     const result = await kv.cas(key, options, next).catch((cause: unknown) => {
       if (!isEvictedRequest(cause)) throw cause;
-      // Unlike other writes, this one is safe to repeat without knowing its outcome.
+      // The key's deduplication table has forgotten the request, so its outcome is unknown. Unlike
+      // other writes, this one is safe to repeat anyway.
       throw new KvError('REFUSED', messageOf(cause), {
         outcome: 'unknown',
         retryable: true,

@@ -38,6 +38,8 @@ export class RunLimiter {
    * `timeoutMs`, and with CANCELLED if the signal fires first.
    */
   async acquire(timeoutMs: number, signal: AbortSignal): Promise<RunPermit> {
+    // `timeoutMs` limits both the time without progress and, under overload, the wait itself. A
+    // string result says why no permit was granted.
     const permit = await this.#calls.acquire(timeoutMs, timeoutMs, signal);
     if (typeof permit !== 'string') return new RunPermit(this.connection, this.#calls, permit);
     if (!signal.aborted) throw this.#createOverloadedError();
@@ -67,7 +69,8 @@ export class RunPermit {
    * back when `wait` ends.
    */
   async releaseWhile<T>(wait: () => T): Promise<Awaited<T>> {
-    // The application's own limit is strict, so a run keeps its permit until it ends.
+    // `limit` is the application's `concurrency` option. It is strict, so a run keeps its permit
+    // until it ends.
     if (this.calls.limit !== undefined) return await wait();
     const cancel = this.connection.timers.after(RELEASE_AFTER_MS, () => this.release());
     try {
@@ -78,7 +81,10 @@ export class RunPermit {
     }
   }
 
-  /** Runs the commit of a step. `isContended` means that other calls are changing its keys. */
+  /**
+   * Runs the commit of a step. `isContended` means that other calls are changing its keys. While
+   * such a commit waits, the limiter admits no additional runs.
+   */
   async commit<T>(isContended: boolean, commit: () => Promise<T>): Promise<T> {
     const { calls } = this;
     if (isContended) calls.contendedCount++;
@@ -91,6 +97,7 @@ export class RunPermit {
     }
   }
 
+  /** Keeps the runs that wait for a permit from timing out. */
   onProgress(): void {
     this.calls.onProgress();
   }

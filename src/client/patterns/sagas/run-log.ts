@@ -29,15 +29,15 @@ export interface RunLog {
 }
 
 /**
- * The record `saga/NAME/open/ID`. It starts with the same fields as a lock, so replicas report how
- * long it has been unchanged.
+ * The record `saga/NAME/open/ID`. It starts with the same fields as a lock. Replicas therefore
+ * report how long it has been unchanged, which shows whether it has expired.
  */
 export interface RunLease {
   readonly holder: string;
   readonly ttlMs: number;
   /**
-   * The identity of the cluster, or empty if unknown. It keeps a cluster restored from a backup
-   * from repeating the steps.
+   * The identity of the cluster, or empty if unknown. A cluster that was restored from a backup has
+   * another identity, and so does not resume the run and repeat its steps.
    */
   readonly cluster: string;
 }

@@ -64,8 +64,8 @@ export interface SagaDefinition<I, V> {
   readonly leaseMs: number;
   readonly keepMs: number;
   /**
-   * Passes an error to the application's `onError`. Without one, calls `warn`, or else warns unless
-   * the error is retryable. Never throws.
+   * Passes an error to the application's `onError`. Without an `onError`, it calls `warn`. Without
+   * either, it emits a general warning unless the error is retryable. Never throws.
    */
   readonly report: (error: unknown, warn?: () => void) => void;
   /** The application's keys. */
@@ -92,7 +92,10 @@ export class SagaRun<I, V> {
   readonly #holder: string;
   /** The encoded value that the lease has while this process holds it. */
   readonly #lease: Uint8Array;
-  /** When `begin` created the run with its lease, so that `advance` need not acquire the lease. */
+  /**
+   * When `begin` created the run with its lease. If it is set, `advance` need not acquire the
+   * lease.
+   */
   #createdAt: SendTime | undefined;
   /** The latest commit of a step, for which a renewal may have to wait. */
   #lastCommit:
@@ -127,6 +130,7 @@ export class SagaRun<I, V> {
     ];
     const sent = readSendTime(this.saga.connection);
     const { writtenVersion: version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
+      // `current` is the stored log. If there is one, nothing is written.
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
     if (version !== undefined) this.#createdAt = sent;
@@ -201,6 +205,7 @@ export class SagaRun<I, V> {
    * lease manually.
    */
   async #recreateLease(): Promise<boolean> {
+    // Returns one write for each of `keys`. Undefined leaves the log unchanged.
     const computeWrites = ([log, lease]: KeyValues): (ItemWrite | undefined)[] =>
       !lease && parseRunLog(log?.value)?.isOver === false
         ? [undefined, { kind: 'put', value: this.#lease }]
@@ -228,6 +233,7 @@ export class SagaRun<I, V> {
       outlivesExpiry: true,
       renew: async (options) => {
         const commit = this.#lastCommit;
+        // `waiting` means that the commit is still queued.
         if (commit && commit.request.state !== 'waiting') await commit.response.catch(() => {});
         return this.#replaceLease(this.#lease, options);
       },
@@ -339,7 +345,7 @@ export class SagaRun<I, V> {
       expect: encodeExpectation({ kind: 'value', value: this.#lease }),
       write: next.isOver ? { kind: 'delete' } : { kind: 'put', value: this.#lease },
     };
-    // The log as the most recent try read it.
+    // The log as the most recent try of the commit read it.
     let storedLog = log;
     if (keys.length > MAX_STEP_KEYS)
       throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
@@ -367,6 +373,7 @@ export class SagaRun<I, V> {
       onFailed: () => void (isLeaseLost = true),
     };
     const allKeys = [this.#logKey, ...keys];
+    // The connection's queues, one for each key, in which the commit waits behind other calls.
     const names = listQueueNames(connection, allKeys.map(toLatin1), inserts);
     const commit = () =>
       runLinearizable(view, {}, (retry) =>

@@ -44,8 +44,8 @@ const SAGA_RUN_OPTIONS = listOptions<Parameters<Saga<unknown>['run']>[2]>()(['si
 
 const DAY_MS = 86_400_000;
 /**
- * The maximum number of runs that one `resume` works on at once. Permits alone do not bound that
- * number, because a run gives up its permit during a long wait.
+ * The maximum number of runs that one `resume` works on at once. The permits of `RunLimiter` alone
+ * do not bound that number, because a run gives up its permit during a long wait.
  */
 const MAX_RESUMED_RUNS = 1_024;
 /** The pauses between the tries of `learnIdentity`. */
@@ -73,6 +73,7 @@ export function createSaga<I, V>(
     retries: checkInteger('retries', retries, 0, 1_000_000),
     leaseMs: checkInteger('leaseMs', leaseMs, 100, DAY_MS),
     keepMs: checkInteger('keepMs', keepMs, 60_000, MAX_TTL_MS),
+    // Uses the first that exists: the application's `onError`, `warn`, or a general warning.
     report(error, warn) {
       if (onError) callGuarded(connection, () => onError(error), 'An onError');
       else if (warn) warn();

@@ -106,6 +106,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     const before = changes.get(toLatin1(key))?.change;
     const combined: KeyUpdate = (current) => {
       const earlier = before?.(current);
+      // `asPut` gives the value that the earlier write stores, or undefined if it is a delete.
       return change(earlier ? asPut(earlier) : current) ?? earlier;
     };
     changes.set(toLatin1(key), { key, change: combined });

@@ -1,8 +1,10 @@
 // Appends events by creating the key at which the last commit ends. Of two concurrent appends, only
 // one can create that key, so the stream needs no separate counter for its length.
 //
-// A trim removes old keys, so a slow append could find its key absent again. README.md explains how
-// placeholders, `latestWallMs` and `confirmNotTrimmed` prevent that.
+// A trim removes old keys, so a slow append could find its key absent again, and create it a second
+// time. To prevent that, a trim keeps a recent commit's key as an empty *placeholder* for
+// `KEY_HOLD_MS`. An append must be written well within that time (`latestWallMs`), and checks
+// afterward if in doubt (`confirmNotTrimmed`). README.md has the details.
 
 import { KvError } from '../../../core/errors.js';
 import { checkValue } from '../../../core/limits.js';
@@ -34,7 +36,8 @@ const MAX_SHARED_COMMIT_BYTES = 262_144;
 /** What the id of the life adds to the JSON of a commit. */
 const LIFE_BYTES = ',"life":"0123456789abcdef"'.length;
 /**
- * For how long an append relies on a trimmed key being kept. The other half allows for clock skew.
+ * For how long an append relies on a trimmed key being kept. The rest of `KEY_HOLD_MS` allows for
+ * clock skew.
  */
 const TRUSTED_HOLD_MS = KEY_HOLD_MS / 2;
 
@@ -58,8 +61,11 @@ type Written = Parameters<NonNullable<Expansion['confirm']>>[0];
  */
 export class Append implements PatternInsert {
   readonly connection: PatternInsert['connection'];
+  /** The stream's id, which names the queue in which the connection's appends to it wait. */
   readonly conflictsOn: string;
+  /** The length that the stream must have, if the caller requires one. */
   readonly expected: number | undefined;
+  /** The caller's idempotency key. */
   readonly id: string | undefined;
   readonly bytes: number;
   /** Used only in a transaction: the result according to the latest attempt. */
@@ -96,6 +102,7 @@ export class Append implements PatternInsert {
     let end = length;
     for (const append of appends) {
       if (append.expected !== undefined && append.expected !== end) {
+        // Lets other waiting transactions fail without a read, if they expect a shorter stream.
         const rejectIfStale = (other: PatternInsert) =>
           other.conflictsOn === this.conflictsOn && (other.expected ?? length) < length
             ? (other as Append).#reject(length)
@@ -137,6 +144,7 @@ export class Append implements PatternInsert {
 const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
   createJoinPredicate(first) {
     const fits = createSizeLimit(first);
+    // An append with `expected` never shares a commit, so its size does not count.
     return (next) => next.expected !== undefined || fits(next);
   },
   async run(group) {
@@ -149,9 +157,12 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
     // stream can skip the read: if the stream is not empty, the compare-and-set fails.
     const assumesEmpty = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
     let { last, latestWallMs } = assumesEmpty ? EMPTY : await findEnd(log, expected, options);
+    // `hasLost` is set once another client's commit has taken the key first.
     for (let hasLost = false; ; hasLost = true) {
       const start = last?.end ?? 0;
-      const { wrong, writers } = divideByExpected(group.calls, start, start < (expected ?? 0));
+      // `findEnd` has confirmed the length if it is below the first call's `expected`.
+      const isConfirmed = start < (expected ?? 0);
+      const { wrong, writers } = divideByExpected(group.calls, start, isConfirmed);
       if (wrong.length > 0) await endAtWrongLength(log, wrong, start, options);
       if (writers.length === 0) return;
       const appends = writers.map(({ task }) => task);
@@ -203,6 +214,8 @@ function divideByExpected(calls: readonly AppendCall[], length: number, isConfir
     if (isAhead && !isConfirmed) break;
     (expected < length || isAhead ? wrong : rest).push(call);
   }
+  // An append with `expected` needs a commit of its own, so the writers end before it or are only
+  // it.
   const firstExpecting = rest.findIndex(hasExpected);
   return { wrong, writers: firstExpecting < 0 ? rest : rest.slice(0, Math.max(firstExpecting, 1)) };
 }
@@ -265,9 +278,9 @@ async function findEnd(
 }
 
 /**
- * Throws if the commit that was just written after `previous` has reused a trimmed key. Usually no
- * read is needed: an earlier commit in that key would be newer than `previous`, and so would still
- * have had its placeholder if `previous` is recent.
+ * Throws if the commit that was just written after `previous` has reused a trimmed key. No read is
+ * needed if `previous` is recent. Any earlier commit in that key would be even more recent, so its
+ * placeholder would have made the write fail.
  */
 async function confirmNotTrimmed(
   log: CommitLog,

@@ -1,7 +1,7 @@
-// Recognizes a commit whose append was in flight while its stream was deleted. The deletion cannot
-// stop such an append, so the commit is stored without the commits before it. The key at position
-// 0, which every life keeps until its deletion, shows what has happened. README.md explains the
-// rules.
+// Recognizes a stream commit whose append was in flight while its stream was deleted. The deletion
+// cannot stop such an append, so the commit is stored without the commits before it. The key at
+// position 0, which every life keeps until its deletion, shows what has happened. README.md
+// explains the rules.
 
 import type { Version } from '../../../core/records/version.js';
 import type { Kv } from '../../api/types/kv.js';
@@ -33,7 +33,8 @@ const VALID: CommitClass = { kind: 'valid' };
 
 /**
  * Whether `commit` starts where the previous key ends, in the same life. If that key is a
- * placeholder, a trim has kept `commit`, which also shows that it is valid.
+ * placeholder (the empty key of a trimmed commit, without `events`), a trim has kept `commit`,
+ * which also shows that it is valid.
  */
 export function follows(commit: Commit, before: Commit | Placeholder): boolean {
   if (before.events === undefined) return true;
@@ -55,6 +56,8 @@ export async function classifyCommit(
   options: TransactionOptions | undefined,
 ): Promise<CommitClass> {
   const { start, oldest, life, followsPrevious } = commit;
+  // The commit is valid if a scan saw it follow its predecessor, if it is the first, or if a trim
+  // has cut into it. Without a life, which older SDKs omit, it cannot be checked.
   if (followsPrevious || start === 0 || oldest > start || life === '') return VALID;
   // A plain read could miss a transaction that is just deleting or repairing the stream.
   const read = { ...options, consistency: 'LINEARIZABLE' } as const;

@@ -2,7 +2,8 @@
 // concurrent changes, because a scan is not a snapshot:
 //
 // - A scan may show a new commit and miss the one before it. The missing commit is then read.
-// - A trim may replace commits with placeholders. The trim point tells that from a deletion.
+// - A trim may replace commits with *placeholders*: empty keys, decoded without `events`. The trim
+//   point distinguishes such a gap from a deletion.
 // - The stream may be deleted and created again. A read never continues into another life.
 // - An append may be stored after a deletion. Its commit is *stale* if a new life has begun, and
 //   otherwise *orphaned* (classify-commit.ts). Readers skip stale commits.
@@ -51,6 +52,9 @@ export const UNTRIMMED: TrimPoint = { oldest: 0, start: 0, cleared: 0 };
  * two after the last commit.
  */
 const NEARBY_KEYS = 4;
+/** A reverse scan also returns the key before the last one, for `followsPrevious`. */
+const SPARE_KEYS = 1;
+/** The size limit of the cache below. */
 const MAX_SEARCH_STARTS = 1_024;
 /** By stream id, where `#searchUpward` last found the end. Its next search starts there. */
 const getSearchStarts = perConnection(() => new Map<string, number>());
@@ -126,7 +130,8 @@ export class CommitLog {
     for (let placeholderAt = -1; ;) {
       const found = await this.#findLastKey(options);
       if (found !== undefined && found.events === undefined) {
-        // A trim keeps the last commit, so the scan has missed a concurrent append.
+        // A trim keeps the last commit, so the scan has missed a concurrent append. Scan again, and
+        // fail if the same placeholder is still last.
         if (found.start === placeholderAt) throw this.#createDeletedError(found.start + 1);
         placeholderAt = found.start;
         continue;
@@ -167,6 +172,7 @@ export class CommitLog {
             : await this.get(position, { signal });
         const needed = Math.max(position, from);
         if (commit === undefined || commit.oldest > needed) {
+          // The event is gone. `resolveFrom` throws if it was trimmed.
           await this.resolveFrom(needed, { signal });
           const oldest = await this.#findOrphanStart(signal);
           if (oldest > needed) throw new StreamTrimmedError('from', this.name, needed, oldest);
@@ -262,9 +268,10 @@ export class CommitLog {
     const { reverse, signal } = options;
     /** The last commit of an earlier page, until a later page has yielded something. */
     let beforePage: Commit | undefined;
-    // A scan may be long, so `close` ends it instead of waiting for it.
+    // A scan may be long, so `close` ends it instead of waiting for it. This undoes the `isStep` of
+    // the constructor, which lets requests continue during `close`.
     const commits = viewOf(this.commits).withPlan({ isStep: this.view.profile.read.isStep });
-    const pages = scanView(commits, options, 'entries', reverse ? 1 : 0);
+    const pages = scanView(commits, options, 'entries', reverse ? SPARE_KEYS : 0);
     for await (const { records } of pages) {
       beforePage = previous;
       for (const record of records) {
@@ -377,9 +384,9 @@ export class CommitLog {
   ): Promise<Commit | Placeholder | undefined | 'not-nearby'> {
     const scan = { ...lastKeyBefore(before), ...options, pageSize: NEARBY_KEYS };
     let pageCount = 0;
-    for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', 1)) {
+    for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', SPARE_KEYS)) {
       if (records[0]) return this.#decode(records[0], records[1]);
-      // The first page has only two keys.
+      // The first page has only two keys (the limit and a spare), so read a second page.
       if (++pageCount === 2) return 'not-nearby';
     }
     return undefined;
@@ -391,7 +398,7 @@ export class CommitLog {
     options?: TransactionOptions,
   ): Promise<Commit | Placeholder | undefined> {
     const scan = { ...lastKeyBefore(before), ...options };
-    for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', 1))
+    for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', SPARE_KEYS))
       if (records[0]) return this.#decode(records[0], records[1]);
     return undefined;
   }

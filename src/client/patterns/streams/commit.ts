@@ -24,7 +24,7 @@ interface StoredCommit {
    * keep their positions.
    */
   readonly trimmed?: number | undefined;
-  /** The key's first version, if a trim or a redaction has rewritten it. */
+  /** The key's first version, if a trim or `stream.redact` has rewritten the key. */
   readonly appended?: string | undefined;
 }
 
@@ -117,6 +117,7 @@ export function encodeTrimmed(commit: Commit, oldest: number): Uint8Array {
 }
 
 function encodeRewritten(commit: Commit, events: readonly unknown[], oldest: number): Uint8Array {
+  // 0 becomes undefined, so that the JSON omits the field.
   const trimmed = oldest - commit.start || undefined;
   const { id, life } = commit;
   return encodeCommit({ events, id, life, trimmed, appended: formatVersion(commit.appended) });

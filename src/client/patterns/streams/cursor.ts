@@ -22,6 +22,7 @@ export function createCursorFormatter(commit: Commit): (position: number) => str
 }
 
 export function parseCursor(text: string): Cursor {
+  // The format is POSITION-IDENTITY.
   const match = typeof text === 'string' ? /^(\d{1,15})-([\da-f-]{16,64})$/.exec(text) : null;
   if (match === null) throw invalidArgument('cursor', "must be the cursor of a stream's event");
   return { position: Number(match[1]), identity: match[2] as string };
@@ -44,6 +45,8 @@ export async function* continueAt(
   { reverse, signal }: { readonly reverse?: boolean; readonly signal: AbortSignal | undefined },
 ): AsyncGenerator<EventBatch> {
   const check = async (commit: Commit | undefined): Promise<void> => {
+    // Forward, the stream must still hold the cursor's event. In reverse, the event before it is
+    // enough.
     const isLongEnough = commit && commit.end >= cursor.position + (reverse ? 0 : 1);
     if (isLongEnough && (await isOfLife(log, commit, cursor, signal))) return;
     throw new StreamReplacedError(

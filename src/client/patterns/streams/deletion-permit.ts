@@ -30,8 +30,8 @@ export class DeletionPermit {
   ) {}
 
   /**
-   * Waits for a permit. Under sustained overload, a deletion is rejected as late as a call with the
-   * longest possible timeout would be.
+   * Waits for a permit. `waiting` has the deletion's timeout and signal. Under sustained overload,
+   * a deletion is rejected as late as a call with the longest possible timeout would be.
    */
   static async acquire(waiting: RetryContext): Promise<DeletionPermit> {
     const { connection, plan, signal } = waiting;
@@ -39,6 +39,7 @@ export class DeletionPermit {
     const permit = limiter.rejects(MAX_TIMEOUT_MS)
       ? 'shed'
       : await limiter.acquire(plan.timeoutMs, MAX_TIMEOUT_MS, signal);
+    // `shed` means overload. `gave-up` means cancellation, or no progress within the timeout.
     if (permit === 'shed') throw createOverloadedError(OVERLOAD_MESSAGE, OVERLOAD_ADVICE);
     if (permit === 'gave-up') throw waiting.buildError();
     return new DeletionPermit(connection, plan, permit);
@@ -53,7 +54,7 @@ export class DeletionPermit {
   }
 
   /**
-   * Calls `send` with a new timeout. If more than the usual number of deletions are running, each
+   * Calls `send` with a new timeout. If more than `MIN_RUNNING_CALLS` deletions are running, each
    * request waits longer, so the timeout grows in proportion.
    */
   async request<T>(send: (retry: RetryContext) => Promise<T>): Promise<T> {
@@ -67,13 +68,14 @@ export class DeletionPermit {
   }
 
   /**
-   * Commits `items` once the commit window has room, and only then starts the timeout. The key
-   * queues are bypassed, because a transaction in them may be waiting for this deletion.
+   * Commits `items` once the connection's window for transaction commits has room, and only then
+   * starts the timeout. The connection's queues for each key are bypassed, because a transaction in
+   * them may be waiting for this deletion.
    */
   async commit(items: readonly TransactionItem[]): Promise<FinalOutcome> {
     const { connection, plan } = this;
     const { commits } = getRequestState(connection);
-    const permit = new Permit(connection.nowMs(), Infinity);
+    const permit = new Permit(connection.nowMs(), /* deadlineMs */ Infinity);
     const release = (): void => commits.leave(permit, connection.nowMs());
     commits.enter(permit, permit.arrivedMs);
     await connection.waitForPermit(permit, Infinity, plan.signal);

@@ -29,16 +29,18 @@ import { DeletionPermit } from './deletion-permit.js';
 /** How many commits one step deletes. Replicas exchange their values, which can be large. */
 const STEP_COMMITS = 64;
 /**
- * How many checkpoints the final transaction deletes. Its five other keys are the first commit, the
- * last commit, the absent key after it, the trim point and the snapshot.
+ * How many checkpoints (stored positions of consumers) the final transaction deletes. Its five
+ * other keys are the first commit, the last commit, the absent key after it, the trim point and the
+ * snapshot.
  */
 const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
 const DELETE: ItemWrite = { kind: 'delete' };
 
 export class Deletion {
   /**
-   * The last commit as of the first step, which identifies the life to delete. Once that life has
-   * ended, `last` is undefined, and only leftover checkpoints are deleted.
+   * The last commit as of the first step, which identifies the life to delete. Undefined before
+   * that step. Once that life has ended, `last` is undefined, and only leftover checkpoints are
+   * deleted.
    */
   #target: { readonly last: Commit | undefined } | undefined;
   /** The commits up to this key are deleted, except for the first. */
@@ -75,6 +77,7 @@ export class Deletion {
     const { log } = this;
     const last = await permit.request((retry) => log.findLast(optionsOf(retry)));
     this.#target ??= { last };
+    // The life to delete has already ended, and a new one has begun.
     if (last && !this.#isTarget(last)) return true;
     if (last && last.end !== this.#target.last?.end) throw this.#createInUseError();
     if (last && last.start > 0 && !(await this.#deleteInnerCommits(permit, last))) return false;
@@ -116,6 +119,7 @@ export class Deletion {
           ),
         );
       });
+      // A commit has been rewritten since it was listed, so the next step lists it again.
       if (results.some((result) => !result.swapped && result.found)) return false;
     }
     this.#cleared = entries.at(-1)?.key ?? this.#cleared;
@@ -162,6 +166,7 @@ function optionsOf(retry: RetryContext): TransactionOptions {
   return { timeoutMs: Math.ceil(retry.nextTimeoutMs()), signal: retry.signal };
 }
 
+/** Returns a transaction's write that has no condition. */
 function blindWrite<V>(kv: Kv<V>, key: Key, write: ItemWrite): TransactionItem {
   return { key: viewOf(kv).storedKey(key), expect: NO_BYTES, write };
 }

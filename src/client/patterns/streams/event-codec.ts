@@ -35,7 +35,7 @@ export class EventCodec<E> {
   }
 
   #check(field: string, stored: unknown): void {
-    // A schema may modify its input.
-    if (this.schema) parseWith(this.schema, field, cloneJson(stored, false));
+    // Check a copy, because a schema may modify its input.
+    if (this.schema) parseWith(this.schema, field, cloneJson(stored, /* strict */ false));
   }
 }

@@ -1,5 +1,6 @@
 // Repairs a stream whose last commit was stored after the stream's deletion, so that an append can
-// follow. classify-commit.ts defines the two cases: a stale commit and an orphaned commit.
+// follow. That commit is *stale* if a new life of the stream has begun, and otherwise *orphaned*
+// (classify-commit.ts).
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
@@ -45,11 +46,13 @@ export async function repairEnd(
       { ...unchanged, write: { kind: 'delete' } },
     );
     const [key, copy] = [formatArchiveKey(end), encodeCommit({ events, id, life })];
-    // A cluster may allow values that do not fit in a transaction. Such a copy is written first.
+    // The events are kept under an archive key. A cluster may allow values that do not fit in a
+    // transaction, and so large a copy is written before the transaction.
     if (copy.length <= MAX_TRANSACTION_BYTES) items.push(put(key, copy));
     else await log.keys.withCodec(bytesCodec).put(key, copy, options).catch(failAppend);
   } else {
-    // The placeholder at position 0 keeps a new life from starting before the orphaned commit.
+    // The placeholder (an empty key) at position 0 keeps a new life from starting before the
+    // orphaned commit.
     const trimPoint: TrimPoint = { oldest: start, start, cleared: 0 };
     items.push(
       { key: firstKey, expect: ABSENT, write: { kind: 'put', value: PLACEHOLDER } },

@@ -45,6 +45,7 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
   let trimPoint = await log.readTrimPoint({ signal });
   const last = await log.findLastValid({ signal }, options.before);
   const length = last?.end ?? 0;
+  // The position of the oldest event to keep. The first formula is that of `keepLast`.
   let oldest = length - amount;
   if (rule === 'before') oldest = checkInteger(rule, amount, 0, length);
   if (rule === 'olderThanMs')
@@ -89,11 +90,12 @@ async function findFirstRecent(
 }
 
 /**
- * Removes the commits before the trim point's `start`. A recent commit leaves a placeholder that
- * expires after `KEY_HOLD_MS`, and position 0 leaves a permanent one.
+ * Removes the commits before the trim point's `start`. A recent commit leaves a *placeholder*: an
+ * empty key, which keeps a slow append from creating the key again. It expires after `KEY_HOLD_MS`,
+ * except at position 0. The commits before `cleared` were removed earlier.
  *
- * A commit that is followed by an absent key looks like the end of the stream. So all keys of a
- * page first become permanent placeholders, and only then are deleted or given their expiry.
+ * A commit that is followed by an absent key looks like the end of the stream. So all keys of one
+ * batch first become permanent placeholders, and only then are deleted or given their expiry.
  */
 async function removeCommits(
   log: CommitLog,
@@ -106,6 +108,7 @@ async function removeCommits(
     await writeAll(log, placeholders.splice(0), signal);
     await writeAll(log, removals.splice(0), signal);
   };
+  // Position 0 is left out, because its placeholder stays.
   const range = { gte: formatSortable(cleared || 1), lt: formatSortable(start), signal };
   for await (const { keyText: key, version } of log.commits.scan({ ...range, keysOnly: true })) {
     const isRecent = log.connection.stamp().wallMs < version.wallMs + KEY_HOLD_MS;

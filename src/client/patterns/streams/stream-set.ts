@@ -35,5 +35,6 @@ export function createStreamSet<E, V>(
 async function describe(log: CommitLog, signal: AbortSignal | undefined): Promise<StreamInfo> {
   const { oldest } = await log.readTrimPoint({ signal });
   const last = await log.findLastValid({ signal });
+  // `isOrphaned` means that all earlier commits were deleted without moving the trim point.
   return { name: log.name, oldest: last?.isOrphaned ? last.start : oldest, length: last?.end ?? 0 };
 }

@@ -110,6 +110,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     const cursor = parseCursorOption(options);
     this.#connection.checkOpen();
     const log = this.#log;
+    // A cursor names the last event that the caller has, so the read continues next to it.
     const range = { from: cursor ? cursor.position + 1 : from, limit, signal };
     const end = reverse ? (cursor?.position ?? before) : undefined;
     let batches = end === undefined ? read(log, range) : readBefore(log, end, range);

@@ -1,5 +1,5 @@
-// Implements `stream.watch`. A key watch does not order changes across keys, and may repeat them,
-// so a change only triggers a scan, which delivers the events.
+// Implements `stream.watch`. `kv.watch` does not order changes across keys, and may repeat them, so
+// a change only triggers a scan, which delivers the events.
 
 import { KvError } from '../../../core/errors.js';
 import { compareVersions } from '../../../core/records/version.js';
@@ -26,7 +26,10 @@ export async function* watchEvents(
    * before then is no error, and only moves the start.
    */
   let next = from;
-  /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
+  /**
+   * The last commit read. As long as it is unchanged, the stream has not been rolled back by a
+   * restore or a deletion.
+   */
   let last: Commit | undefined;
   /** The oldest position, if a scan has found earlier ones trimmed. */
   let oldest: number | undefined;

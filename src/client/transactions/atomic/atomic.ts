@@ -1,5 +1,8 @@
 // Implements `kv.atomic` on a single key, and `counter.add`: a read-modify-write by
 // compare-and-set.
+//
+// A connection queues its calls per key, and runs them in *groups*. A *draft* applies a group's
+// updates one after another in memory, so that they share one write.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { KvError, invalidArgument } from '../../../core/errors.js';
@@ -77,7 +80,8 @@ export async function updateAtomically<V>(
   const names = [toLatin1(key)];
   const task = { key, names, keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
-  // An outcome query cannot report a counter's new value, so a lost addition is not recovered.
+  // An outcome query cannot report a counter's new value, so the outcome of an addition whose
+  // response was lost is not queried.
   const submit = addition === undefined ? enqueueAndRecover : enqueue;
   const { writtenVersion, versionsAfter } = await submit(
     retry,

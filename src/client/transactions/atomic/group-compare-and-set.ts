@@ -18,7 +18,8 @@ const RAW_ENTRY_READER: RecordReader<Entry<Uint8Array>> = {
 /**
  * Stores `write` if the key has `version`, or is absent if `version` is undefined. `writers` are
  * the calls whose changes the write contains. If one of them has already timed out or been
- * canceled, nothing is sent and the result is undefined. A conflict is recorded on the group.
+ * canceled, nothing is sent and the result is undefined. It is also undefined if the write failed
+ * after `latestWallMs`, the latest timestamp that it may have. A conflict is recorded on the group.
  */
 export async function groupCompareAndSet<T, R>(
   group: CallGroup<T, R>,

@@ -52,6 +52,7 @@ export class CallbackRun<T> implements CallbackEffects {
   /** How long the run took, including its reads. */
   durationMs = 0;
   readonly #startedMs: number;
+  /** Lets SDK calls detect that they were made from inside this callback. */
   readonly #running: RunningCallback;
   readonly #usedKeyNames = new Set<string>();
   readonly #startedReads = new Map<string, Promise<StoredValue>>();
@@ -170,6 +171,8 @@ export class CallbackRun<T> implements CallbackEffects {
   }
 
   async #run(callback: Callback<T>): Promise<void> {
+    // The editor marks the objects that the callback reads, to recognize their copies.
+    // `removeTrackers` removes those marks before the application gets a result.
     const editor = new ValueEditor(this.retry.connection);
     const buffer = new PendingWrites(this, editor);
     try {

@@ -65,7 +65,7 @@ class Contention {
 
   /** Returns a random pause below `boundMs`, and of at most a second. */
   #randomUpTo(boundMs: number): number {
-    return this.connection.backoffMs(0, { baseMs: boundMs, maxMs: LONG_SILENCE_MS });
+    return this.connection.backoffMs(/* retry */ 0, { baseMs: boundMs, maxMs: LONG_SILENCE_MS });
   }
 }
 

@@ -45,7 +45,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   /**
-   * Saves a read, for a stream consumer that already knows its checkpoint: `tx.get(key)` then
+   * Avoids a read, for a stream consumer that already knows its stored position: `tx.get(key)` then
    * returns `value`. Only the commit checks that the key still has `version`, so a callback that
    * writes nothing may have seen an outdated value.
    */
@@ -92,7 +92,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
     const insert = createInsert(this.#view, 'queue', queue, data, options);
     // A job with an id uses two keys.
-    this.#run.reserveKeys([], options.id === undefined ? 1 : 2);
+    this.#run.reserveKeys([], /* insertKeyCount */ options.id === undefined ? 1 : 2);
     this.#run.inserts.push(insert);
   }
 
@@ -102,7 +102,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     options: TransactionAppendOptions = {},
   ): void {
     const insert = createInsert(this.#view, 'stream', stream, events, options);
-    this.#run.reserveKeys([], 1);
+    this.#run.reserveKeys([], /* insertKeyCount */ 1);
     this.#run.inserts.push(insert);
   }
 

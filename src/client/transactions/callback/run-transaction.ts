@@ -36,8 +36,8 @@ export async function runTransaction<V, T>(
 ): Promise<T> {
   checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
   const firstRuns = getFirstRuns(view.connection);
-  // Under overload, reject the call now. The commit window would do so only after the callback has
-  // made its reads.
+  // Under overload, reject the call now. The connection's window for commits would reject it too,
+  // but only after the callback has made its reads.
   const timeoutMs = options.timeoutMs ?? view.profile.write.timeoutMs;
   const rejection = rejectIfCommitsFull(view.connection, timeoutMs, firstRuns.count);
   if (rejection !== undefined) return rejection;
@@ -111,6 +111,7 @@ async function queryWhetherApplied(
 ): Promise<boolean> {
   const write = await findAppliedWrite(retry, error, clusterIdentity);
   if (write !== undefined) {
+    // The transaction's stream appends, if any, must still check that no trim overtook them.
     await expansion?.confirm?.(write);
     return true;
   }

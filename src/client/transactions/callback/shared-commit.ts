@@ -96,7 +96,8 @@ async function readKeys({ first, calls, retry }: TransactionGroup): Promise<Pend
  * Adds calls to `pending` in order, rerunning outdated callbacks, until the commit is full or the
  * time allowed for callbacks is used up. A callback is outdated if it would now read other values.
  * The remaining calls stay in their queues, and a call whose callback is still running is
- * suspended. Returns the calls that were added.
+ * *suspended*: it keeps its place, but joins no group until the callback ends. It is then
+ * `resumed`. Returns the calls that were added.
  */
 async function addCalls(
   group: TransactionGroup,
@@ -158,6 +159,7 @@ function rerun(call: TransactionCall, pending: PendingCommit): void {
  * suspended now, unless they conflict with an earlier call.
  */
 function suspendReruns(calls: readonly TransactionCall[], pending: PendingCommit): void {
+  // Collects the calls visited so far, to test a later call for conflicts with them.
   const earlier = new BlockedCalls([], []);
   for (const call of calls.filter(({ hasEnded }) => !hasEnded)) {
     const { run } = call.task;

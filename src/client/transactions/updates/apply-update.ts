@@ -1,4 +1,7 @@
 // Runs the synchronous callback of `kv.atomic` or of a saga's `tx.update`.
+//
+// A `ValueEditor` decodes and encodes the values, and keeps what decoding would lose, such as
+// hidden fields. For that, it marks objects with *trackers*, which the application must not get.
 
 import type { ItemWrite } from '../../../core/transactions/transaction.js';
 import { isObject } from '../../api/checks.js';
@@ -58,10 +61,12 @@ function toResult<V>(
   encoded?: Encoded,
 ): V | undefined {
   const format = jsonFormatOf(codec);
+  // `format` is the schema of a JSON codec, true if it has no schema, or undefined for a custom
+  // codec.
   const converts = format ? format !== true : isObject(next) && !ArrayBuffer.isView(next);
   if (!encoded || !converts) return next;
   // A custom codec may be unable to decode its own output, which is no error for a `put`, and so is
-  // none here.
+  // none here. The array distinguishes a decoded undefined from a failure.
   return (tryOrUndefined(() => [decodeCopy(codec, encoded.bytes, key)]) ?? [next])[0];
 }
 
@@ -79,6 +84,7 @@ function toWrite<V>(
   const isSame = stored !== undefined && Buffer.compare(encoded.bytes, stored.value) === 0;
   const removesExpiry = options.copyRemovesExpiry && !Object.is(next, value) && isExpiring(stored);
   const isUntouched = (isSame || encoded.isUntouched) && !removesExpiry && !isExpiring(options);
+  // The expiry stays if the callback changed nothing and asked for no other, or with `keepTtl`.
   const keepsExpiry = isUntouched || (options.keepTtl && isExpiring(stored));
   if (isSame && keepsExpiry) return undefined;
   const { ttlMs, expiresAtMs } = keepsExpiry && stored ? stored : options;

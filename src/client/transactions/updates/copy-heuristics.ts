@@ -1,6 +1,11 @@
-// A clone, or a spread copy of an object without a tracker (read-objects.ts), cannot be told from a
-// new object. These heuristics guess from the field values whether an object is such a copy. A
-// guess may cause a warning or an error, but never changes what is stored.
+// An update must give hidden fields back to the object that they were read from: its *original*.
+// But a clone, or a spread copy of an object that was not marked when it was read
+// (read-objects.ts), cannot be told from a new object. These heuristics guess from the field values
+// whether an object is such a copy. A guess may cause a warning or an error, but never changes what
+// is stored.
+//
+// A node's `step` is its field name or array index. An original's `read` is the node that the
+// callback received, and `stored` is its stored form.
 
 import { types } from 'node:util';
 import { formatField, type JsonNode } from './json-tree.js';
@@ -31,6 +36,7 @@ export function findForeignField(
   own: FieldIndex,
   all: FieldIndex,
 ): JsonNode | undefined {
+  // The fields that either only the original had, or only other candidates.
   const distinctive = fieldsOf(node).filter((field) => {
     const count = all.get(nameAndValueOf(field))?.length;
     return count && (own.get(nameAndValueOf(field))?.length ?? count) === count;
@@ -42,8 +48,8 @@ export function findForeignField(
 
 /**
  * Guesses whether `leaf` is still the leaf `own`, and not a copy of one of `rivals`, which were
- * read as the same value. It is if its object has stayed in place, and shares at least as many
- * strings with the object of `own` as with that of any rival.
+ * read as the same value. The guess is yes if its object has kept its position or has an id, and
+ * shares at least as many strings with the object of `own` as with that of any rival.
  */
 export function isInPlace(leaf: JsonNode, own: JsonNode, rivals: Iterable<JsonNode>): boolean {
   const [node, old] = [leaf.parent, own.parent];

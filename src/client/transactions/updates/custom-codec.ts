@@ -81,6 +81,8 @@ function mergeEncoded(
 ): Uint8Array | undefined {
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
+  // Treat the codec's round trip like a schema: `read` is what it kept of `stored`. The callback
+  // never saw these trees, so none of their objects can be recognized by identity.
   const base = new OriginalPart(read, stored);
   const value = {
     next,
@@ -89,7 +91,7 @@ function mergeEncoded(
     deleted: new Set<OriginalPart>(),
     otherValues: [],
   };
-  const mapping = new PartMapping([value], () => false);
+  const mapping = new PartMapping([value], /* staysElsewhere */ () => false);
   const merge = new JsonMerge(next, mapping, new StoredTexts().add(base));
   const bytes = Buffer.from(merge.text);
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
@@ -99,6 +101,7 @@ function mergeEncoded(
   return bytes;
 }
 
+/** A cheap guess from the first few bytes. */
 function startsLikeJson(bytes: Uint8Array): boolean {
   return /^\s*[[{]/.test(Buffer.from(bytes.subarray(0, 16)).toString('latin1'));
 }

@@ -1,6 +1,11 @@
 // Detects updates that lose hidden fields, or may attach them to the wrong object, and warns about
-// them or refuses them. Nothing here changes what is stored. An *untracked* object is one without
-// hidden fields of its own, whose spread copies cannot be recognized (read-objects.ts).
+// them or refuses them. Nothing here changes what is stored.
+//
+// A written object's *original* is the object that the callback read and made it from. The written
+// object *inherits* hidden fields if it is stored with them. A `PartMapping` records both
+// relations, and its `identities` are the written objects whose original is certain. An *untracked*
+// object is one without hidden fields of its own, whose spread copies cannot be recognized
+// (read-objects.ts). A node's `step` is its field name or array index.
 
 import { KvError } from '../../../core/errors.js';
 import { formatPath, reportLossyWrite } from '../../api/codecs/lossy-json.js';
@@ -197,7 +202,7 @@ function reportUnclearMove(
       if (hasOriginalMoved) report(inherited.hidden?.[0]);
     }
   };
-  if (base) check([next], [base, ...otherValues], false);
+  if (base) check([next], [base, ...otherValues], /* isArray */ false);
   for (const node of next.flatten()) {
     const old = inheritsFrom.get(node);
     if (old?.hidesData) check([...node.children], [...old.children], !!node.items);
@@ -209,7 +214,7 @@ const isUntracked = ({ fields, hasHiddenFields }: OriginalPart) => !!fields && !
 /** Throws if `refuses` is set, and otherwise warns. */
 export function reportAmbiguity(node: JsonNode, problem: string, refuses: boolean): void {
   if (refuses) throw invalidValueError(node, problem, AMBIGUITY_ADVICE);
-  reportLossyWrite(`${formatPath(node.path)} ${problem}. ${AMBIGUITY_ADVICE}`, false);
+  reportLossyWrite(`${formatPath(node.path)} ${problem}. ${AMBIGUITY_ADVICE}`, /* strict */ false);
 }
 
 export function invalidValueError(node: JsonNode, why: string, advice = NO_SCHEMA_ADVICE): KvError {

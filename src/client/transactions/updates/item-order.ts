@@ -1,5 +1,6 @@
 // Refuses an update of an array whose items may have been paired with each other's hidden fields.
-// That can happen if a schema reorders the items, and converts every field that tells them apart.
+// An update pairs each decoded item with a stored item, to keep its hidden fields. The pairing can
+// be wrong if a schema reorders the items, and converts every field that tells them apart.
 
 import type { Codec } from '../../api/codecs/codec.js';
 import { invalidValueError } from './hidden-fields.js';
@@ -13,6 +14,9 @@ const REORDERED = 'cannot keep the hidden fields of its item, because the schema
  * Tests whether the schema reorders an array whose decoded and stored items were paired by
  * position. It decodes the stored value again with the items reversed. If the schema keeps the
  * order, each converted field then appears at its item's new position.
+ *
+ * `base` is the value that the callback read, with each part's decoded form (`read`) and `stored`
+ * form. `mapping` says which of those parts each written part comes from.
  */
 export function checkItemOrder(
   base: OriginalPart,
@@ -50,7 +54,8 @@ export function checkItemOrder(
       return reversed.has(parent) ? found?.items?.at(-1 - Number(step)) : found?.childAt(step);
     };
     const differing = parts.filter(({ read }) => !isSameJson(read, locate(read) ?? read));
-    // A part that differs on every read shows nothing about the order.
+    // A part that differs on every read, such as a generated timestamp, shows nothing about the
+    // order. So decode the unchanged value again, and count only the parts that stay the same.
     const again = differing.length > 0 ? decode(codec, (base.stored as JsonNode).text) : undefined;
     const reread = ({ path }: JsonNode) => path.reduce((node, step) => node?.childAt(step), again);
     const moved = differing.find(({ read }) => isSameJson(read, reread(read)));

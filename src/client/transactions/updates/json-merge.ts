@@ -5,6 +5,10 @@
 //   read    {"id":9007199254740992,"name":"Ann"}
 //   next    {"id":9007199254740992,"name":"Bo"}
 //   text    {"id":9007199254740993,"name":"Bo","vip":true}
+//
+// A *part* is an object, array or leaf. A written part's *original* is the part that the callback
+// read and made it from. A part is *converted* if the schema has changed it in decoding, and
+// *opaque* if its stored form can be kept only as a whole.
 
 import { jsonCodec } from '../../api/codecs/codec.js';
 import { reportLoss } from '../../api/codecs/lossy-json.js';
@@ -146,6 +150,7 @@ export class JsonMerge {
 
   #write(node: JsonNode): string {
     const original = this.mapping.originals.get(node);
+    // A copy has an original, but does not get its hidden fields.
     const isCopy = this.mapping.inheritsFrom.get(node) !== original;
     const isLeafOfNewObject =
       node.kind === 'leaf' && !this.mapping.identities.has(node.parent ?? node);
@@ -243,6 +248,7 @@ export class JsonMerge {
   }
 
   #writeLeaf(node: JsonNode): string {
+    // A large integer gets back its stored digits. With several candidates, it is ambiguous.
     const [text = node.text, other] = this.storedTexts.ofInteger(node)?.keys() ?? [];
     if (other) this.#ambiguous ??= node;
     if (node.isJson) return text;

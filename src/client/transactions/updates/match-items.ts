@@ -1,4 +1,5 @@
-// Pairs the items of two arrays by their content.
+// Pairs the items of two JSON arrays by their content, so that an update can tell which stored item
+// a decoded or written item corresponds to.
 
 import { normalize, type JsonNode } from './json-tree.js';
 
@@ -39,7 +40,8 @@ type Pair = readonly [JsonNode, JsonNode];
 /**
  * Determines whether `read` has the items of `stored` in the same order, by comparing each field
  * across all items (a *column*). The order has changed if a column has the same values in another
- * order. Otherwise it is the same if some column has unique values and is unchanged.
+ * order. Otherwise the order is the same if some column has unique values and is unchanged, and
+ * else it is unknown.
  */
 export function compareOrder(
   read: readonly JsonNode[],
@@ -48,10 +50,12 @@ export function compareOrder(
   if (read.length !== stored.length) return 'changed';
   if (read.length < 2) return 'same';
   let isConfirmed = false;
+  // The first column has the items themselves. The loop appends a column for each nested field.
   const columns = [read.map((item, index): Pair => [item, stored[index] as JsonNode])];
   for (const column of columns) {
     const leaves = column.filter(([a, b]) => a.kind === 'leaf' && b.kind === 'leaf');
     const after = leaves.map(([a]) => a.text);
+    // `normalize` removes differences that only parsing causes, such as 1.0 and 1.
     const before = leaves.map(([a, b]) => (a.text === b.text || !b.isJson ? b : normalize(b)).text);
     if (after.every((text, index) => text === before[index]))
       isConfirmed ||= new Set(after).size === read.length;

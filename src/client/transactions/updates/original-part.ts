@@ -72,7 +72,10 @@ export class OriginalPart {
     return this.fields?.values() ?? this.items ?? [];
   }
 
-  /** Whether this is an object with hidden fields of its own. Only such objects get a tracker. */
+  /**
+   * Whether this is an object with hidden fields of its own. Only such objects are marked so that
+   * their spread copies can be recognized (read-objects.ts).
+   */
   get hasHiddenFields(): boolean {
     return !!this.fields && !!this.hidden?.length;
   }
@@ -104,7 +107,10 @@ function isSameLeaf(read: JsonNode, stored: JsonNode | undefined): boolean {
   return !!stored?.text.startsWith('"') && read.text === normalize(stored).text;
 }
 
-/** Returns the stored items, or the fields in them, that appear nowhere in the decoded array. */
+/**
+ * Returns the stored items, or the fields in them, that appear nowhere in the decoded array. If the
+ * schema has removed items (`isFiltered`), whole items are compared, and otherwise field names.
+ */
 function findUnseen(stored: readonly JsonNode[], read: JsonNode, isFiltered: boolean): JsonNode[] {
   if (isFiltered) {
     const contents = new Set(Array.from(read.children, ({ content }) => content));

@@ -1,6 +1,7 @@
-// Maps each part of the values that an update writes to its *original*: the part that the callback
-// had read, and from which it made the new one. The original supplies the stored form of unchanged
-// fields, and the hidden fields. ../../docs/updates.md states the rules. They are applied in order:
+// Maps each part (object, array or leaf) of the values that an update writes to its *original*: the
+// part that the callback had read, and from which it made the new one. The original supplies the
+// stored form of unchanged fields, and the hidden fields. ../../docs/updates.md states the rules.
+// They are applied in order:
 //
 // 1. `#trace` finds the originals, by object identity, `id`, equal content or position.
 // 2. A part that is still in its original's place inherits the hidden fields (`#keep`).
@@ -101,6 +102,8 @@ export class PartMapping {
    * place.
    */
   #trace(node: JsonNode, expected: OriginalPart | undefined): void {
+    // Of the objects that `node` is known to come from, prefer the one in this place, then one with
+    // its id. Originals are compared by `earliest`, which is the same for all reads of a part.
     const known = this.identities.get(node)?.originals;
     const original =
       known?.find(({ earliest }) => earliest === expected?.earliest) ??
@@ -141,8 +144,9 @@ export class PartMapping {
     matchRecognized((_, item) => this.identities.get(item)?.isSpreadCopy === false);
     if (originals.size === items.length) return originals;
     matchRecognized(({ read }, item) => read.id === item.id);
-    // A spread copy of an untracked item looks like a new object, and may have been given the id of
-    // a tracked item. If such copies are possible, match all tracked copies first.
+    // Only items with hidden fields are *tracked*: marked so that their spread copies are
+    // recognized. A spread copy of an untracked item looks like a new object, and may have been
+    // given the id of a tracked item. If such copies are possible, match all tracked copies first.
     if ([...unmatched.values()].some(({ hasHiddenFields }) => !hasHiddenFields))
       matchRecognized(() => true);
     const unknown = items.filter((item) => !this.identities.has(item));

@@ -1,5 +1,7 @@
-// Compares a callback's result with what the next get would read from the merged text. A part that
-// would read differently is a *misread*. `SchemaMerge` tries to correct these.
+// An update stores a *merged text*: the callback's result (`next`), with unchanged parts in their
+// stored form and with hidden fields. This file compares that result with what the next get would
+// read from the merged text. A part that would read differently is a *misread*. `SchemaMerge` tries
+// to correct these.
 
 import { isSameJson, type JsonNode } from './json-tree.js';
 import type { PartMapping } from './part-mapping.js';
@@ -39,12 +41,14 @@ export function findMisreads(
       return;
     }
     if (isSameJson(node, decoded)) return;
+    // The part as the callback had received it, and its stored form.
     const { read, stored } = originals.get(node) ?? {};
     const isUntouched = isSameJson(node, read);
     const pairs = node.items && decoded?.items && align(node.items, decoded.items, !isUntouched);
     if (pairs) {
       for (const [item, partner] of pairs) compare(item, partner, put?.childAt(partner.step));
     } else if (isSameJson(node, put)) {
+      // A plain put would read correctly, so the merged stored forms cause the difference.
       misreads.set(node, isUntouched ? 'fixable' : 'overridden');
     } else if (isUntouched || (afterPut && isSameJson(decoded, put))) {
       misreads.set(node, 'computed');

@@ -1,5 +1,6 @@
-// Recognizes the objects that a callback has read, and their spread copies, in the values that it
-// writes.
+// Recognizes the objects that an update's callback has read, and their spread copies, in the values
+// that it writes, so that they get their hidden fields back. An `OriginalPart` is an object, array
+// or leaf that was read, paired with its stored form.
 
 import { types } from 'node:util';
 import { isObject } from '../../api/checks.js';
@@ -14,6 +15,7 @@ export interface JsonRead {
   /** The text that `put` would store for the decoded value. */
   readonly encoded: string | undefined;
   readonly codec: Codec<unknown>;
+  /** The codec's schema, or true if it has none. */
   readonly format: JsonFormat;
   /** Set by {@link ReadObjects.add}. */
   rootPart?: OriginalPart;

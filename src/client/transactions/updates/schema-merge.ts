@@ -1,10 +1,12 @@
-// A merged text mixes stored forms with new values, and a schema may read that mix differently from
-// what the callback returned. For example, it may generate a new default for a field that is still
-// absent.
+// An update stores a *merged text* (`JsonMerge`), which mixes stored forms with new values, and a
+// schema may read that mix differently from what the callback returned. For example, it may
+// generate a new default for a field that is still absent.
 //
-// A schema is an arbitrary function, so only decoding shows what it does. Each *trial* builds a
-// `JsonMerge` with some of its choices switched, and decodes the text. The search looks for a text
-// that reads correctly and switches as little as possible.
+// A schema is an arbitrary function, so only decoding shows what it does. A *choice* is a part that
+// can be written in two ways, such as a default that is either left out or stored. To *switch* it
+// is to use the second way. Each *trial* builds a `JsonMerge` with some choices switched, and
+// decodes the text. A part that decodes differently from the callback's result is a *misread*. The
+// search looks for a text that reads correctly and switches as little as possible.
 
 import type { Codec } from '../../api/codecs/codec.js';
 import { invalidValueError } from './hidden-fields.js';
@@ -22,7 +24,10 @@ const OVERRIDDEN = 'cannot be changed, because the schema reads it from other st
 
 interface Trial {
   readonly merge: JsonMerge;
-  /** Undefined if the schema rejects the merge. */
+  /**
+   * Undefined if the schema rejects the merge. `overridden` means that other stored fields undo the
+   * callback's change.
+   */
   readonly misreads: ReadonlyMap<JsonNode, Misread> | undefined;
 }
 
@@ -151,6 +156,7 @@ export class SchemaMerge {
   }
 }
 
+/** A part that the schema computes would differ after a plain `put` too, and so does not count. */
 function readsCorrectly({ misreads }: Trial): boolean {
   return !!misreads && [...misreads.values()].every((why) => why === 'computed');
 }

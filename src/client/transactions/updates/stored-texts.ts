@@ -20,6 +20,7 @@ export class StoredTexts {
       if (read.kind !== 'leaf') for (const child of children) visit(child);
       else if (isLossy && stored && read.parent)
         addToGroup(this.#converted, formatField(read.name, read.text), original);
+      // The rest concerns only integers that are too large for JavaScript to represent exactly.
       const number = read.kind === 'leaf' ? Number(read.text) : 0;
       if (!Number.isInteger(number) || Number.isSafeInteger(number)) return;
       // A schema may have renamed the field. In that case, search the whole stored value.
@@ -28,6 +29,7 @@ export class StoredTexts {
           ? [stored]
           : (byNumber ??= groupBy(root.stored?.flatten() ?? [], ({ text }) => +text)).get(number);
       const texts = this.#integers.get(read.text) ?? new Map<string, JsonNode>();
+      // `splice` empties the list, so that each source is recorded only once.
       for (const { text } of sources?.splice(0) ?? []) texts.set(text, read);
       this.#integers.set(read.text, texts);
     };

@@ -2,6 +2,9 @@
 // unchanged keeps its stored form. Usually decoding loses nothing, and the result is simply
 // encoded. Otherwise the result is merged with the stored text. The section "Updates" of
 // ../../README.md lists the files that take part.
+//
+// A JSON value's `format` is its codec's schema, or true if there is none. A `PartMapping` pairs
+// each part of a written value with the part that the callback read and made it from.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
@@ -106,7 +109,8 @@ export class ValueEditor {
       this.#exactReads.push([value, jsonRead]);
     } else {
       this.#readObjects ??= new ReadObjects();
-      for (const earlier of this.#exactReads.splice(0)) this.#readObjects.add(...earlier, true);
+      for (const earlier of this.#exactReads.splice(0))
+        this.#readObjects.add(...earlier, /* isExact */ true);
       value = this.#readObjects.add(value, jsonRead, isExact);
       if (jsonRead !== last && put?.format === format)
         put.mapping.link(jsonRead.rootPart, put.next);
@@ -186,7 +190,7 @@ export class ValueEditor {
     const put = {
       ...value,
       format,
-      mapping: new PartMapping([value], ({ root }) => root !== base),
+      mapping: new PartMapping([value], /* staysElsewhere */ ({ root }) => root !== base),
     };
     const encode = (mapping: PartMapping): Encoded => {
       put.mapping = mapping;

@@ -22,7 +22,7 @@ export interface Checkpoint {
   readonly life?: string | undefined;
   /** A random id, which distinguishes this checkpoint from an earlier one that was deleted. */
   readonly id?: string | undefined;
-  /** The `lockSessionId` of the consumer instance that last moved the position. */
+  /** A random id of the acquisition of the consumer's lock under which the position last moved. */
   readonly activation?: string | undefined;
   /** How many events were trimmed before they could be delivered. */
   readonly missed?: number | undefined;
@@ -30,6 +30,7 @@ export interface Checkpoint {
   readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
 }
 
+/** A write of a checkpoint, on the condition that its key still has `version`. */
 interface Move {
   readonly key: Uint8Array;
   readonly version: Version;
@@ -41,6 +42,7 @@ interface Move {
  * request, which, unlike `kv.cas`, does not lengthen the key's deduplication table.
  */
 const MOVE_STRATEGY: GroupStrategy<Move, Version | undefined> = {
+  // No other queued call may share the write.
   createJoinPredicate: () => () => false,
   async run(group) {
     const { first } = group;
@@ -68,7 +70,8 @@ export function moveCheckpoint(
 
 /**
  * Whether `stored` can be used as it is: it has the life of `last`, is not beyond the end, and has
- * no outdated failure. It then does not matter which of the two was read first.
+ * no failure at the end, where no event can be failing. It then does not matter whether `stored` or
+ * `last` was read first.
  */
 export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): boolean {
   if (last === undefined || stored.life === undefined || isLaterLife(last, stored)) return false;
@@ -76,9 +79,9 @@ export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): bo
 }
 
 /**
- * Whether `last` is orphaned, and the consumer has not read the missing events before it. The
- * consumer must then wait until an append has trimmed the stream, because a running restore may be
- * about to bring those events back.
+ * Whether `last` is *orphaned* (the commits before it are gone without a trim), and the consumer
+ * has not read the missing events. A running restore may be about to bring those events back. So
+ * the consumer must wait until the next append repairs the stream, by trimming it up to `last`.
  */
 export function mustWaitAtOrphan(last: Commit, stored: Checkpoint | undefined): boolean {
   if (!last.isOrphaned) return false;

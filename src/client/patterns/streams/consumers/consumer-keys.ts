@@ -1,10 +1,10 @@
-// What a consumer stores. Its checkpoints are among the keys of their streams, so that deleting a
-// stream deletes them too. Its own keys are under `consumer/NAME/#`:
+// What a consumer stores. Its checkpoints (its position in each stream) are among the keys of their
+// streams, so that deleting a stream deletes them too. Its own keys are under `consumer/NAME/#`:
 //
 // - A registration and a lock for each *scope* (one stream, or a prefix) that it consumes.
 // - `start`: where the consumer began at its very first start.
-// - A *denial* for each stream in which its role may not write the checkpoint. The status reports
-//   this error, which cannot be stored in the checkpoint itself.
+// - A *denial* (a stored FORBIDDEN error) for each stream in which its role may not write the
+//   checkpoint. The status reports this error, which cannot be stored in the checkpoint itself.
 
 import { KvError } from '../../../../core/errors.js';
 import { formatVersion, parseVersion, type Version } from '../../../../core/records/version.js';
@@ -82,7 +82,8 @@ export class ConsumerKeys<V> {
    * the version of that start is used instead.
    */
   async register(propose: () => Version | undefined): Promise<Version | undefined> {
-    // Older SDKs register without recording a start.
+    // Older SDKs register without recording a start, so only a consumer without any registration
+    // counts as new.
     let isNew = true;
     for await (const _ of this.#registrations.scan({ prefix: 'stream/', limit: 1 })) isNew = false;
     const now = propose();
@@ -119,6 +120,7 @@ export class ConsumerKeys<V> {
     return new KvError('FORBIDDEN', message, { advice, cause });
   }
 
+  /** `version` is the current version of the stream's checkpoint, if there is one. */
   async recordDenial(stream: string, version: Version | undefined, error: unknown): Promise<void> {
     const failure = this.toFailure(error, (await this.#denials.get(stream))?.failure);
     const denial = { failure, checkpointVersion: formatCheckpointVersion(version) };

@@ -2,9 +2,9 @@
 // lock is active. It tells a `Scheduler` which streams may have new events, and the scheduler runs
 // a `Delivery` for each.
 //
-// The lock only avoids duplicate work. The conditional writes of the checkpoints are what keeps
-// events from being skipped or applied twice. A *call* is a call of the application's `apply` or
-// `handle`.
+// The lock only avoids duplicate work. The conditional writes of the checkpoints (its stored
+// position in each stream) are what keeps events from being skipped or applied twice. A *call* is a
+// call of the application's `apply` or `handle`.
 
 import { invalidArgument, KvError } from '../../../../core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../../core/records/version.js';
@@ -110,10 +110,10 @@ class ConsumerInstance<E, V> implements Consumer {
   /** Ends with the first attempt to register, whatever its result. */
   readonly #firstRegistration: Promise<unknown>;
   /**
-   * The FORBIDDEN error while the role may not write the consumer's own keys. It cannot be stored,
-   * so `status` takes it from here.
+   * The FORBIDDEN error while the role may not write the keys under `consumer/`. It cannot be
+   * stored, so `status` takes it from here.
    */
-  #denial: Checkpoint['failure'];
+  #ownKeysError: Checkpoint['failure'];
 
   constructor(
     private readonly settings: DeliverySettings<E, V>,
@@ -133,7 +133,7 @@ class ConsumerInstance<E, V> implements Consumer {
     this.#tasks.start(async () => {
       await this.#firstRegistration;
       await this.#repeat(signal, async () => {
-        if (this.#denial) await this.#register();
+        if (this.#ownKeysError) await this.#register();
         const locking = settings.keys.lock({ ttlMs: leaseMs, signal });
         await this.#runWhileActive(
           await locking.catch((error: unknown) => this.#explainAndThrow(error)),
@@ -146,7 +146,7 @@ class ConsumerInstance<E, V> implements Consumer {
     reportExtra(this.#connection, 'consumer.status', extra);
     await this.#firstRegistration;
     const { keys } = this.settings;
-    return readStatus(keys, { denial: this.#denial }).catch((error: unknown) => {
+    return readStatus(keys, { denial: this.#ownKeysError }).catch((error: unknown) => {
       throw isForbidden(error) ? keys.explainDenial(error, 'streams') : error;
     });
   }
@@ -156,7 +156,8 @@ class ConsumerInstance<E, V> implements Consumer {
     this.#stopping.abort(new KvError('CANCELLED', 'The consumer was stopped.'));
     unlinkFromSignal(this.#connection.closingSignal, this.#stopping);
     const handover = this.#handOver(timeoutMs);
-    // The handover waits for `apply` and `handle`, so they must not wait for it.
+    // If `stop` was called from inside a callback such as `apply`, return at once, because the
+    // handover waits for that callback.
     if (RunningCallback.listEnclosing().length > 0) return;
     const { signal } = this.#abandoning;
     await this.#tasks.waitForAll(signal);
@@ -181,21 +182,24 @@ class ConsumerInstance<E, V> implements Consumer {
     await this.#active?.lock[Symbol.asyncDispose]();
   }
 
+  /**
+   * Records that the consumer exists. Returns the version up to which `from: 'now'` skips events.
+   */
   async #register(): Promise<Version | undefined> {
     const { keys } = this.settings;
     const start = await keys
       .register(this.proposeStart)
       .catch((error: unknown) => this.#explainAndThrow(error));
-    this.#denial = undefined;
+    this.#ownKeysError = undefined;
     return start;
   }
 
-  /** Rethrows the error of a request for the consumer's own keys, and remembers a denial. */
+  /** Rethrows the error of a request for the consumer's own keys, and remembers a FORBIDDEN one. */
   #explainAndThrow(error: unknown): never {
     if (!isForbidden(error)) throw error;
     const { keys } = this.settings;
     const explained = keys.explainDenial(error, 'own keys');
-    this.#denial = keys.toFailure(explained, this.#denial);
+    this.#ownKeysError = keys.toFailure(explained, this.#ownKeysError);
     throw explained;
   }
 
@@ -239,19 +243,19 @@ class ConsumerInstance<E, V> implements Consumer {
 
   /**
    * Watches the streams, and schedules each stream that changes. A *catch-up* schedules all streams
-   * once, for the events from before the watch. Returns if the watch is reset, because it would
-   * then report the key of every commit.
+   * once, for the events from before the watch. Returns if the watch is reset, because the watch
+   * would then report the key of every commit. The caller starts a new watch.
    *
    * Both the watch and the catch-up can miss a commit that was in flight when the watch started.
-   * That is no longer possible once `resolved` has passed the start, so the catch-up then starts
-   * over.
+   * That is no longer possible once the watch's resolved timestamp has passed its start
+   * (`isResolvedPastStart`), so the catch-up then starts over.
    */
   async #watch(scheduler: Scheduler, signal: AbortSignal): Promise<void> {
     const { keys } = this.settings;
     const { scope } = keys;
     let catchUp: AbortController | undefined;
     let startedAtMs = Infinity;
-    let isComplete = false;
+    let isResolvedPastStart = false;
     try {
       for await (const change of scope.watch(signal)) {
         if (change.type === 'reset') return;
@@ -261,11 +265,12 @@ class ConsumerInstance<E, V> implements Consumer {
           // A commit at position 0 begins a new life, so the old life's backoff no longer applies.
           if (change.keyText.endsWith(formatSortable(0))) scheduler.retryNow(stream);
           scheduler.schedule(stream);
-        } else if (change.type === 'resolved' && !isComplete) {
+        } else if (change.type === 'resolved' && !isResolvedPastStart) {
           // Taking the minimum also handles a clock that is set back.
           startedAtMs = Math.min(startedAtMs, Math.max(this.#connection.wallMs(), change.atMs));
-          isComplete = change.atMs > startedAtMs;
-          if (catchUp !== undefined && !isComplete) continue;
+          isResolvedPastStart = change.atMs > startedAtMs;
+          if (catchUp !== undefined && !isResolvedPastStart) continue;
+          // The watch is allowed, so delete any FORBIDDEN error that the `catch` below has stored.
           if (catchUp === undefined) await keys.clearScopeDenial();
           catchUp?.abort();
           catchUp = this.#startCatchUp(scheduler);
@@ -274,7 +279,7 @@ class ConsumerInstance<E, V> implements Consumer {
     } catch (error) {
       if (!isForbidden(error)) throw error;
       const explained = keys.explainDenial(error, 'streams');
-      await keys.recordDenial(keys.scopeDenialKey, undefined, explained);
+      await keys.recordDenial(keys.scopeDenialKey, /* version */ undefined, explained);
       throw explained;
     } finally {
       catchUp?.abort();

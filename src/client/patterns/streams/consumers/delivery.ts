@@ -1,11 +1,13 @@
-// One *delivery* of a consumer: it reads a stream's checkpoint, passes the next events to the
-// application, and moves the checkpoint past them.
+// One *delivery* of a consumer: it reads a stream's checkpoint (the consumer's stored position),
+// passes the next events to the application, and moves the checkpoint past them.
 //
 // - `apply` runs in the transaction that moves the checkpoint, so each event takes effect once.
 // - `handle` runs before the checkpoint is moved, so it may get an event again.
 //
 // Another instance may move the checkpoint at any time, and the stream may be deleted and created
 // again. So every write checks that the checkpoint is still the one that this delivery has read.
+//
+// A delivery results in `done`, in `more` if the stream needs another delivery, or in a failure.
 
 import { KvError } from '../../../../core/errors.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
@@ -80,7 +82,7 @@ export class Delivery<E, V> {
    */
   #version: Version | undefined;
   /**
-   * The checkpoint at `#version`. Cleared when a write relies on it, because that may change it.
+   * A cached copy of the checkpoint at `#version`. The next write uses it up (`#takeStored`).
    */
   #stored: Checkpoint | undefined;
   /** Whether the role may not write the checkpoint. */
@@ -142,6 +144,7 @@ export class Delivery<E, V> {
       last = await this.log.findLastValid({ signal }, stored.position);
     // The stream has been deleted, so delete any checkpoint that is left.
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
+    // Events before the last commit are missing, and a running restore may bring them back.
     if (mustWaitAtOrphan(last, stored)) return 'done';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
     // A new position is derived from `last`, so make sure that `last` has not been deleted.
@@ -252,9 +255,10 @@ export class Delivery<E, V> {
         });
       } catch (error) {
         if (batch.length === 1) throw error;
-        const isOwnError = error === this.#handlerError && !(error instanceof KvError);
-        if (isOwnError && !progress.hasExceededKeyLimit && !signal.aborted)
+        const isApplicationError = error === this.#handlerError && !(error instanceof KvError);
+        if (isApplicationError && !progress.hasExceededKeyLimit && !signal.aborted)
           unreported.set((batch[progress.applied] as StreamEvent<unknown>).position, error);
+        // If the commit failed, try single events. If `apply` failed, stop before its event.
         maxCount = progress.hasReturned ? 1 : Math.max(progress.applied, 1);
         continue;
       }
@@ -281,6 +285,7 @@ export class Delivery<E, V> {
     const untilMs = connection.nowMs() + profile.write.timeoutMs * BATCH_TIMEOUT_FRACTION;
     const checkpoints = tx.in(this.#checkpoints);
     const known = this.#takeStored();
+    // Let the read below use the cached checkpoint. The commit still checks its version.
     if (known) CallbackContext.assume(checkpoints, keys.checkpointKey, known.stored, known.version);
     const checkpoint = await checkpoints.get(keys.checkpointKey);
     if (!this.#isCurrent(checkpoint)) return;
@@ -318,7 +323,7 @@ export class Delivery<E, V> {
   /** Returns a copy, because the application may change an event that it gets again. */
   #decode({ position, event }: StreamEvent<unknown>): ConsumedEvent<E> {
     const stream = this.log.name;
-    const copy = { position, event: cloneJson(event, false) };
+    const copy = { position, event: cloneJson(event, /* strict */ false) };
     return { stream, ...this.context.codec.decode(stream, copy) };
   }
 

@@ -6,13 +6,14 @@ import type { ConsumeOptions } from '../../../api/types/streams.js';
 import type { Connection } from '../../../connection/connection.js';
 
 type OnError = NonNullable<ConsumeOptions<unknown>['onError']>;
+/** The stream and the position of the event that an error concerns. */
 type Place = Parameters<OnError>[1];
 
 /** Neither function throws. */
 export interface Reporter {
   /**
    * Calls `onError`. Without an `onError`, it emits a warning, except for a retryable error of the
-   * consumer's own requests.
+   * consumer's own requests. `isFromHandler` marks an error that the application's code has thrown.
    */
   readonly report: (error: unknown, at?: Place, isFromHandler?: boolean) => void;
   /** Warns even if there is an `onError`. */

@@ -7,8 +7,9 @@ import type { Connection } from '../../../connection/connection.js';
 import type { TaskGroup } from '../../task-group.js';
 
 /**
- * After `more`, the stream is queued again. After a failure, it is queued again after a backoff.
- * The backoff grows with each `failed`, and starts over after `failed-after-progress`.
+ * After `done`, the stream has no known new events. After `more`, it is queued again. After a
+ * failure, it is queued again after a backoff. The backoff grows with each `failed`, and starts
+ * over after `failed-after-progress`.
  */
 export type DeliveryResult = 'done' | 'more' | 'failed' | 'failed-after-progress';
 
@@ -30,6 +31,10 @@ export class Scheduler {
   readonly #queue = new Map<string, (() => void) | undefined>();
   /** For each stream with a running delivery, whether it has changed since the delivery began. */
   readonly #running = new Map<string, boolean>();
+  /**
+   * The streams whose last delivery failed. Each waits for its backoff, then moves through
+   * `#dueRetries` to `#admittedRetries`, and stays here until its retry ends.
+   */
   readonly #failing = new Map<string, { count: number; cancelBackoff: CancelTimer }>();
   /** The failing streams whose backoff has ended, but which are not queued yet. */
   readonly #dueRetries = new Set<string>();
@@ -84,6 +89,7 @@ export class Scheduler {
   async scheduleAndWait(stream: string): Promise<void> {
     this.schedule(stream);
     if (!this.#queue.has(stream)) return;
+    // A stream has only one callback, so release an earlier waiter.
     this.#queue.get(stream)?.();
     await new Promise<void>((resolve) => void this.#queue.set(stream, resolve));
   }
@@ -91,8 +97,9 @@ export class Scheduler {
   #startDeliveries(): void {
     const runDelivery = this.#runDelivery;
     if (runDelivery === undefined) return;
+    const maxAdmittedRetries = Math.max(Math.floor(this.concurrency / 2), 1);
     for (const stream of this.#dueRetries) {
-      if (this.#admittedRetries.size >= Math.max(this.concurrency >> 1, 1)) break;
+      if (this.#admittedRetries.size >= maxAdmittedRetries) break;
       this.#dueRetries.delete(stream);
       this.#admittedRetries.add(stream);
       this.#queue.set(stream, undefined);

@@ -1,4 +1,9 @@
 // Implements `consumer.status` and `kvctl consumer status`.
+//
+// A consumer reads one stream, or all streams with a prefix: its *scope*. In each stream, a
+// *checkpoint* stores its position, and the error of an event that keeps failing. A FORBIDDEN error
+// (a *denial*) cannot be stored there, because the consumer lacks permission to write the
+// checkpoint. Denials are therefore read from separate keys.
 
 import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
 import type { CommitLog } from '../commit-log.js';
@@ -6,35 +11,43 @@ import { mustWaitAtOrphan, resolveCheckpoint, type Checkpoint } from './checkpoi
 import { formatCheckpointVersion, type ConsumerKeys } from './consumer-keys.js';
 
 interface StatusOptions {
+  /** Called after each stream has been read, for a progress display. */
   readonly onStream?: () => void;
   /**
-   * The error if the caller may not write the consumer's own keys. Every stream then counts as
-   * failing.
+   * Set if the caller may not even write the keys under `consumer/`, so that no denial can be
+   * stored. Every stream then counts as failing with this error.
    */
   readonly denial?: Checkpoint['failure'];
 }
 
 export async function readStatus<V>(
   keys: ConsumerKeys<V>,
-  { onStream, denial }: StatusOptions,
+  { onStream, denial: unstoredDenial }: StatusOptions,
 ): Promise<ConsumerStatus> {
-  const [startsAfter, denials] = denial
+  // `startsAfter` is set for a consumer with `from: 'now'`, which skips events up to that version.
+  const [startsAfter, storedDenials] = unstoredDenial
     ? []
     : await Promise.all([keys.readStart(), keys.readDenials()]);
-  const failureOfAll = denial ?? denials?.get(keys.scopeDenialKey)?.failure;
-  const read = async (log: CommitLog) => {
+  const failureOfAllStreams = unstoredDenial ?? storedDenials?.get(keys.scopeDenialKey)?.failure;
+  const readProgress = async (log: CommitLog) => {
     const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
     const last = await log.findLastValid();
+    // Leave out an empty stream. Also leave out a stream whose last commit is *orphaned* (the
+    // commits before it were deleted), if the consumer is waiting for those missing events.
     if (last === undefined || mustWaitAtOrphan(last, entry?.value)) return undefined;
+    // The stored checkpoint may be missing, or be from an earlier life of the stream.
     const checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
-    const denied = denials?.get(log.name);
-    const isDenied = denied?.checkpointVersion === formatCheckpointVersion(entry?.version);
-    const failure = failureOfAll ?? (isDenied ? denied : checkpoint).failure;
+    const streamDenial = storedDenials?.get(log.name);
+    // A stream's denial is outdated once its checkpoint has been written again.
+    const isCurrent = streamDenial?.checkpointVersion === formatCheckpointVersion(entry?.version);
+    const failure = failureOfAllStreams ?? (isCurrent ? streamDenial : checkpoint).failure;
     return { ...checkpoint, failure, stream: log.name, length: last.end };
   };
+  // `lag` counts the events not yet delivered, `missed` those that were trimmed before their
+  // delivery, and `failing` the streams with an error.
   const status = { lag: 0, missed: 0, failing: 0 };
   let lastError: ConsumerFailure | undefined;
-  for await (const progress of keys.scope.map(read)) {
+  for await (const progress of keys.scope.map(readProgress)) {
     onStream?.();
     if (progress === undefined) continue;
     const { stream, position, length, missed = 0, failure } = progress;
