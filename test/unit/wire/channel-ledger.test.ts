@@ -122,7 +122,7 @@ describe('the ledger of a channel', () => {
     expect(calls.map(({ state }) => state)).toEqual(['running', 'waiting']);
   });
 
-  /** Each adds a quarter of the limit that it is named for, and returns the function that removes it. */
+  /** Each adds a quarter of the named limit, and returns the function that removes it. */
   const QUARTERS: Record<string, (ledger: ChannelLedger) => () => void> = {
     calls(ledger) {
       const calls = Array.from({ length: PAUSE_AT_CALLS / 4 }, () => receive(ledger, 0));
