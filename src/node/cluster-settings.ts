@@ -100,7 +100,8 @@ async function findThroughSeeds(
   const { members } = flags;
   const seeds = listSeeds(flags, isMemberByFlags);
   // A node that started alone may have been joined by others, and then lost its data. Its flags
-  // would make it start a second cluster. So if it has other nodes as seeds, it waits for them.
+  // would make it start a second cluster. So if it has other nodes as seeds, it waits for them,
+  // unless the operator confirms with `--trust-folder` that nothing was lost.
   const mayHaveGrown =
     members.length === 1 &&
     flags.trustFolder !== true &&
@@ -141,6 +142,7 @@ function findNewestWelcome(
   isMemberByFlags: boolean,
 ): Welcome | undefined {
   const { node, members, given: configuredMembers = members } = flags;
+  // 1 if the seed has the same `--cells` and `--key-groups` settings as the flags, and otherwise 0.
   const agrees = (seed: Welcome): number =>
     Number(isMemberByFlags && describeMismatch(seed, flags) === '');
   const [newest] = responses
@@ -154,7 +156,8 @@ function findNewestWelcome(
       (welcome) =>
         !isMemberByFlags || !haveDisjointAddresses(configuredMembers, welcome.members, node),
     )
-    // One misconfigured seed must not outweigh those that agree with this node.
+    // Sort by member list version (`placementVersion`), newest first. On a tie, a misconfigured
+    // seed must not outweigh the seeds that agree with this node.
     .sort((a, b) => b.placementVersion - a.placementVersion || agrees(b) - agrees(a));
   return newest;
 }
@@ -163,8 +166,8 @@ function findNewestWelcome(
 function adoptFromSeed(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): ClusterSettings {
   const { node } = flags;
   const { clusterName: cluster, clusterId, replicationFactor: replication } = welcome;
-  // The id of a cluster that still has its initial list can be derived from that list. An explicit
-  // `clusterId` marks a node that joins, or a cluster whose membership has changed.
+  // The id of a cluster that still has its initial list can be derived from that list. So the
+  // result includes `clusterId` only if this node joins, or the membership has changed.
   const isInitialMember =
     welcome.placementVersion === INITIAL_LIST_VERSION && idsOf(welcome.members).includes(node);
   if (isInitialMember && isMemberByFlags) {
@@ -221,7 +224,8 @@ export function saveClusterSettings(
 
 /**
  * Derives the node's own address and related settings from its flags, regardless of which member
- * list applies.
+ * list applies. `address` is where other nodes reach it: its entry in `members`, or else its listen
+ * address unless that is a wildcard, or else its entry in `given`.
  */
 export function deriveSelfSettings({
   node,

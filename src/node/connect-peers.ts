@@ -39,8 +39,10 @@ export function describeCluster(
     clusterId: settings.clusterId ?? computeClusterId(cluster, members, replication, keyGroups),
     members,
     replicationFactor: replication,
+    // `knows` lists the features that this release supports, and `needs` those that every member
+    // must support.
     knows: settings.knows ?? KNOWN_FEATURES,
-    // Links may connect before the features are known. The empty placeholder is safe, because the
+    // Links may connect before the node exists. The empty placeholder is safe, because the
     // node-to-node handshake compares the features again after a link has connected.
     get needs() {
       return getNode()?.replica.features.needs ?? [];
@@ -49,8 +51,9 @@ export function describeCluster(
 }
 
 /**
- * Manages a node's outgoing gRPC connections (links) to other members and to seeds. The returned
- * `ports` are the callbacks through which the node opens, redirects and releases them.
+ * Manages a node's outgoing gRPC connections (`PeerLink`s, called links in this file) to other
+ * members and to seeds. The returned `ports` are the callbacks through which the node opens,
+ * redirects and releases them.
  */
 export function createPeerLinks(
   shared: SharedLinkOptions,
@@ -96,7 +99,7 @@ export function createPeerLinks(
     } satisfies Partial<NodePorts>,
     async close() {
       seedRequests.abort();
-      await Promise.all(links.map((link) => link.close(0)));
+      await Promise.all(links.map((link) => link.close(/* graceMs */ 0)));
     },
   };
 }

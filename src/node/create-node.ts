@@ -58,6 +58,8 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     memory: settings.memory,
     trustFolder: settings.trustFolder ?? false,
     knows: settings.knows ?? KNOWN_FEATURES,
+    // These two decide how a damaged data folder may be recovered: whether other nodes have copies
+    // of this node's data, and whether it is the only member.
     hasCopies: Math.min(members.length, replication) > 1,
     isAlone: members.length === 1,
   });
@@ -84,10 +86,12 @@ export class Node {
   readonly coordinator: NodeCoordinator;
   /** The coordinator as clients use it, which adds retries during a membership change. */
   readonly requests: Coordinator;
+  /** Compares this node's clock with its peers', and quarantines the node if it is wrong. */
   readonly clockWatch: ClockWatch;
   readonly connections: PeerConnections;
   /** Asks other replicas to store hints for the writes that a replica missed. */
   readonly hintHolders: HintHolders;
+  /** Finalizes upgrades. */
   readonly finalizer: Finalizer;
   /** Background work, such as anti-entropy, hint delivery and tombstone GC. */
   readonly maintenance: Maintenance;
@@ -111,6 +115,7 @@ export class Node {
     readonly replica: LocalReplica,
     readonly access: AccessWatch | undefined,
     private readonly addresses: AddressBook,
+    /** The features that each member's release supports, as last saved. */
     private readonly memberFeatures: MemberFeatures,
   ) {
     const { clock, timers, random, log } = ports;
@@ -253,6 +258,7 @@ export class Node {
     return new PeerConnections(this.settings, this.ports, {
       replica: this.replica,
       addresses: this.addresses,
+      // Bootstrap is "refused" if a member says that another process has this node's name.
       isRefused: () => this.#bootstrap.isRefused,
       newGossip: (...nodes) => this.#createGossip(...nodes),
       onRefused: (id, refusal) => this.#bootstrap.onRefused(id, refusal),
@@ -279,6 +285,7 @@ export class Node {
       localAccepts: replica.trailingAccepts,
       backlogBytes,
       chosenBytes,
+      // The node `id` has missed a write to `key`, and the node `holder` is to store the hint.
       keepHint: (id, key, holder) => {
         if (holder === nodeId) replica.hints.mark(id, key);
         else this.hintHolders.keepHint(holder, id, key);
@@ -296,6 +303,7 @@ export class Node {
       stamp: () => replica.stamp(),
       isDiskOverdue: (minMs) => replica.isDiskOverdue(minMs),
       isDiskFull: this.connections.isDiskFull,
+      // Advances the node's hybrid logical clock past a version that the coordinator has seen.
       observe: (version) => void replica.hlc.observe(version),
       // Any response from a member shows gossip that the member is alive.
       onAlive: (id) => this.connections.gossip.recordResponse(id),

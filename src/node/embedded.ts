@@ -202,9 +202,9 @@ function parseOptions(options: Readonly<Record<string, unknown>>): NodeConfig {
   }
   return buildNodeConfig({
     find(setting) {
-      const origin = camelCase(setting);
-      const value = options[origin];
-      return value === undefined || value === '' ? undefined : { value, origin };
+      const optionName = camelCase(setting);
+      const value = options[optionName];
+      return value === undefined || value === '' ? undefined : { value, origin: optionName };
     },
     whenMissing: () => 'missing',
     openIdentity: openIdentityFile,
@@ -218,6 +218,7 @@ function parseOptions(options: Readonly<Record<string, unknown>>): NodeConfig {
  */
 function createSafeLog(log: Log): Log {
   checkObject('log', log);
+  // `warnOfError` limits the rate of warnings for each owner, by the owner's clock.
   const owner = { nowMs: () => systemClock.monotonicMs() };
   const wrapLevel = (level: 'debug' | 'info' | 'warn' | 'error') => {
     if (typeof log[level] !== 'function') throw invalidArgument('log', `lacks the method ${level}`);

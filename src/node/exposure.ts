@@ -77,16 +77,18 @@ export async function writeIdentityMarker({ identity, data }: ExposureOptions): 
 
 /**
  * Builds the security section of the status for a node without an identity. The node counts as
- * insecure if that flag is set, or if it listens on a non-loopback address.
+ * insecure if the `insecure` option is set, or if it listens on a non-loopback address.
  */
 export async function reportWithoutIdentity({
   listen,
   insecure,
 }: ExposureOptions): Promise<IdentityReport> {
-  // If the host is unknown, listening fails with a better message.
+  // An unknown host resolves to no addresses. It needs no error here, because listening will fail
+  // with a better message.
   const listenAddresses = await resolveHost(listen.host);
   const isExposed = insecure === true || listenAddresses.some((address) => !LOOPBACK.test(address));
   return {
+    // Without TLS, all fields but `insecure` have their empty values.
     tls: false,
     issuedAtMs: 0,
     insecure: isExposed,

@@ -14,8 +14,8 @@ export class FolderGuard {
   readonly #lockFile: string;
   readonly #currentFile: string;
   /**
-   * The state of the LOCK and CURRENT files right after this node opened the store. While one is
-   * undefined, the checks on it are disabled.
+   * The state of the LOCK and CURRENT files right after this node opened the store. All checks are
+   * disabled while `#lockStats` is undefined, and the check of CURRENT while `#currentStats` is.
    */
   #lockStats: Stats | undefined;
   #currentStats: Stats | undefined;
@@ -50,8 +50,8 @@ export class FolderGuard {
   }
 
   /**
-   * Wraps `opener` so that, while the folder is gone, commits fail and no new store is opened in
-   * its place.
+   * Wraps `opener` so that, while the folder has a {@link problem}, commits fail and no new store
+   * is opened in its place.
    */
   guard(opener: StoreOpener): StoreOpener {
     const throwIfProblem = (): void => {

@@ -28,18 +28,20 @@ export function reportHealth(
   { node, folder, security }: HealthSources,
   log: Log,
 ): CancelTimer {
-  let wasFolderGone = false;
+  let hadFolderProblem = false;
   const updateHealth = (): void => {
+    // `problem` is set if the data folder was deleted or replaced while the node ran.
     const { problem } = folder;
-    if (problem !== undefined && !wasFolderGone)
+    if (problem !== undefined && !hadFolderProblem)
       log.error(
         { event: 'disk.gone' },
         `${problem}; it stores no writes. ${formatMissingFolderAdvice(node.replica.nodeId)}`,
       );
-    wasFolderGone = problem !== undefined;
+    hadFolderProblem = problem !== undefined;
     // The node serves once its replica is available, it is a full member, it has loaded the access
     // roles, and no upgrade step blocks it.
     const isServing =
+      // For the local replica, `connected` means that it is in the state `serving`.
       node.replica.connected &&
       findMembershipProblem(node) === undefined &&
       !lacksRoles(node) &&

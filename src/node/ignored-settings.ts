@@ -37,7 +37,8 @@ export function findIgnoredSettings(
   actual: Roster & { readonly clusterName: string; readonly clusterId: string },
 ): IgnoredSetting[] {
   const { cluster, replication, cells, keyGroups, members = [], zone } = settings.explicit ?? {};
-  // The cluster id is derived from the initial settings, so a match shows that these are the same.
+  // The cluster id is derived from the initial settings. So if this node's settings yield the same
+  // id, the cluster was created with them.
   const isOriginal =
     computeClusterId(
       settings.cluster,
@@ -52,6 +53,7 @@ export function findIgnoredSettings(
       given,
       actual: actualText,
       command,
+      // `--zone` is not a node setting, so the cluster was never created with it.
       original: isOriginal && name !== 'zone',
     });
   };

@@ -67,6 +67,7 @@ export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings |
   const sampler = read('TRACES_SAMPLER', SAMPLER);
   const ratio = sampler === 'traceidratio' ? read('TRACES_SAMPLER_ARG', FRACTION) : undefined;
   const attributes = read('RESOURCE_ATTRIBUTES', PAIRS);
+  // BSP is OpenTelemetry's batch span processor. Each number after `??` is a default.
   const maxQueued = read('BSP_MAX_QUEUE_SIZE', integerBetween(1, 1_000_000)) ?? 4_096;
   return {
     url,

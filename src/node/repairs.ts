@@ -44,6 +44,7 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
             // Scale the finished comparisons to a number of partitions. The `max` avoids dividing
             // by zero in a cluster of one node, which has nothing to compare.
             done: Math.floor((PARTITIONS * done) / Math.max(comparisons, 1)),
+            // `candidates` counts the keys that seem to differ so far.
             differing: candidates,
           }),
       });
@@ -75,11 +76,12 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
     },
 
     checkDisk: (signal, onProgress) => node.replica.checkDisk(signal, onProgress),
+    // Replaces each corrupt record with the newest copy that can be read now, or with none.
     acceptLoss: (...args) => node.maintenance.recordRepair.acceptLoss(...args),
 
     // Reports this node's repair state for one key: the replicas with pending hints, the latest
-    // anti-entropy comparisons (`rounds`), the partition's promised and committed horizons if it
-    // has any, and the stage that locks the key.
+    // anti-entropy comparisons (`rounds`), the partition's horizons if it has any, and the stage
+    // that locks the key. A horizon is first `promised`, and `committed` once all replicas agree.
     local(key) {
       const keyHash = hashKey(key, node.replica.keyGroups);
       const partition = partitionOf(keyHash);
@@ -89,8 +91,8 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
       return {
         node: nodeId,
         hintsOwed: replicas.filter((id) => node.replica.hints.isHinted(id, key)),
-        ...(promised.length === 0 ? {} : { promised: readVersion(promised, 0) }),
-        ...(committed.length === 0 ? {} : { committed: readVersion(committed, 0) }),
+        ...(promised.length === 0 ? {} : { promised: readVersion(promised, /* offset */ 0) }),
+        ...(committed.length === 0 ? {} : { committed: readVersion(committed, /* offset */ 0) }),
         rounds: buildRoundReports(node, clock).filter(({ peer }) => replicas.includes(peer)),
         ...(staged && { stage: buildStageReport(staged.stage, clock) }),
       };

@@ -107,6 +107,8 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
     throw toStoreKvError(error, options.node);
   });
   try {
+    // LevelDB memory-maps only a limited number of files per process. Using that allowance up makes
+    // it read the store's files with `pread`, so that a bad sector cannot crash the process.
     if (options.ownsProcess === true) await useUpMemoryMaps(options.data, output);
     const threads = await checkThreadPool((options.memory ?? SMALL_MEMORY).threads, output);
     const node = await restartAfterDamage(output, (onDamage, signal) => {
@@ -167,7 +169,7 @@ interface NodeEnvironment {
 /** The extra inputs of a node on a real disk. After `onDamage`, the node must be restarted. */
 interface DiskContext {
   readonly lock: FolderLock;
-  /** How many threads of the memory plan the process's thread pool really has. */
+  /** How many of the threads that the memory plan asks for the process's thread pool has. */
   readonly threads: number;
   readonly onDamage: (reason: string) => void;
 }
@@ -227,6 +229,7 @@ async function startOnce(
       revocations: security && revocations,
       observer,
       ...links.ports,
+      // Called with each new member list. `list.next` is the list that a planned change leads to.
       onList({ list }) {
         void loopback.update([...list.members, ...(list.next?.members ?? [])]);
         const wasMember = isMember;
@@ -234,7 +237,8 @@ async function startOnce(
         // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read
         // the member list only when they connect.
         if (wasMember && !isMember) server?.drainClients();
-        // Nothing needs saving while the next start can derive the list and the id from the flags.
+        // Nothing needs saving while the next start can derive the list and the id from the flags:
+        // the list is still the initial one (version 1), and no seed or file has supplied the id.
         const followsFromFlags = list.version <= 1 && clusterSettings.clusterId === undefined;
         if (followsFromFlags) return;
         const roster = { members: list.members, replication: list.replication };
@@ -305,7 +309,7 @@ async function startOnce(
     });
   } catch (error) {
     await links.close();
-    await node.stop(0);
+    await node.stop(/* graceMs */ 0);
     stopLoggingAssertions();
     throw error;
   }
@@ -325,7 +329,7 @@ async function startOnce(
     // the stop.
     await server.close(Math.min(options.graceMs, CLOSE_GRACE_MS));
     await links.close();
-    await node.stop(0);
+    await node.stop(/* graceMs */ 0);
     stopLoggingAssertions();
     announcement.stop();
     audit.stop();
@@ -373,7 +377,8 @@ function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
 
 /**
  * Creates the LevelDB opener, which reports damage to `onDamage`. `getNode` returns undefined
- * during startup, which handles damage itself.
+ * during startup. Damage that `verify` or `open` finds then is not reported, because the startup
+ * code recovers from it.
  */
 function createStoreOpener(
   { data, memory }: NodeOptions,
@@ -448,6 +453,7 @@ function createAccessControl(
 ): AccessControl {
   return {
     roles: () => node.access?.roles,
+    // The members whose release does not support custom roles (the feature 'access').
     membersWithoutRoles: () =>
       node
         .buildWelcome()

@@ -212,7 +212,7 @@ function applyDefaults(values: Values, source: SettingSource) {
   const identity = values.identity === undefined ? undefined : source.openIdentity(values.identity);
   // An identity file supplies defaults. `holder` is the subject of its certificate. `founders` is
   // the cluster's initial member list, and is present only if nodes were added to the file later.
-  const { holder, members: listed, founders } = identity?.identity ?? {};
+  const { holder, members: identityMembers, founders } = identity?.identity ?? {};
   if (holder !== undefined && holder.role !== NODE_ROLE)
     throw new KvError(
       'INVALID_ARGUMENT',
@@ -220,12 +220,16 @@ function applyDefaults(values: Values, source: SettingSource) {
     );
   const node = values.node ?? holder?.name ?? throwMissing('node');
   // A node that joins through seeds needs no member list, because it gets one from them.
-  const getsMembersFromSeeds = listed === undefined && Boolean(values.seeds?.length);
+  const getsMembersFromSeeds = identityMembers === undefined && Boolean(values.seeds?.length);
   const members =
     values.members ??
     (getsMembersFromSeeds
       ? []
-      : parseSetting('members', listed ?? throwMissing('members'), 'members in the identity file'));
+      : parseSetting(
+          'members',
+          identityMembers ?? throwMissing('members'),
+          'members in the identity file',
+        ));
   const self = members.find(({ id }) => id === node);
   // A node that is missing from the member list must join the cluster, so it needs nodes to
   // contact. Those are the seeds, or the members in the identity file.
@@ -260,6 +264,7 @@ function applyDefaults(values: Values, source: SettingSource) {
     listen: parseHostPort(values.listen ?? self?.address ?? throwMissing('listen')) as HostPort,
     // The cluster's initial member list.
     members: initial,
+    // With `--cells`, this replaces `members` with the same members, grouped into cells.
     ...(values.cells && tryFormCells(initial, replication)),
     // All configured members, including nodes that were added later. Their addresses are contacted
     // like seeds.

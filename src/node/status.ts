@@ -49,7 +49,7 @@ export interface StatusSources {
   readonly identity: IdentityReport;
   /** Set if the data folder was deleted or replaced while the node ran. */
   readonly folderProblem: string | undefined;
-  /** The address that the node listens on, if only its own machine can reach it by mistake. */
+  /** The listen address if it is a loopback address by mistake, and otherwise ''. */
   readonly loopbackAddress: string;
   readonly trustFolder: boolean;
   readonly unsafeFaults: boolean;
@@ -66,6 +66,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const { node, links, faults, clock } = sources;
   const { nodeId, clusterName, clusterId, clusterIdentity = '' } = node.buildWelcome();
   const { counters } = node.coordinator;
+  // A `brief` status omits the store's size and the long lists.
   const { brief, partitionDigests } = sources.request;
   const withStoreSize = !brief;
   const replica = await node.replica.status(withStoreSize);
@@ -91,7 +92,8 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     upgrade: {
       // The features that the node supports, requires and may use.
       ...features,
-      // A node that has never served with another release or folder has no upgrade to finalize.
+      // `pending` lists the features that have yet to be finalized. A node that has never served
+      // with another release or folder (`isNew`) has none.
       pending: node.replica.features.isNew ? [] : listPendingFeatures(features),
     },
     ...determineState(sources),
@@ -210,6 +212,7 @@ function buildContentsReport(
   node: Node,
 ): ContentsReport {
   const { records, tombstones, storeBytes, liveBytes } = status;
+  // `access.version` is set once the cluster has an access record.
   const storesAccessRecord =
     Boolean(node.access?.version) &&
     node

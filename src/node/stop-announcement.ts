@@ -9,7 +9,7 @@ import type { StopIntent } from '../wire/messages/reports.js';
  */
 export const STOP_INTENT_TTL_MS = 30_000;
 
-/** Stands in for the reason of a caller or node older than release 0.10.0. */
+/** Stands in for the reason for waiting, which releases before 0.10.0 do not send. */
 export const UNSTATED_REASON = 'it is not safe yet';
 
 /**
@@ -52,8 +52,8 @@ export class StopAnnouncement {
   }
 
   /**
-   * Records that another member was cleared to stop. Its peers must remember this, because its own
-   * intent is lost once it has stopped.
+   * Records that another member was cleared to stop. This node must remember that, because the
+   * member cannot report its own intent once it has stopped.
    */
   recordStoppingPeer(peerId: string): void {
     this.#peerExpiries.set(peerId, this.clock.monotonicMs() + STOP_INTENT_TTL_MS);
@@ -68,10 +68,12 @@ export class StopAnnouncement {
     return previous;
   }
 
+  /** Cancels the timer at shutdown. It announces nothing. */
   stop(): void {
     this.#cancelExpiry?.();
   }
 
+  /** Logs a changed reason, and clears it when the announcement expires. '' means not waiting. */
   #setWaitReason(reason: string, intent: StopIntent): void {
     this.#cancelExpiry?.();
     if (reason !== '')

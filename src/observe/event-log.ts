@@ -81,8 +81,8 @@ export class EventLog implements Log {
     const { event = '', peer = '', trace_id: traceId = '' } = fields;
     const errorText =
       level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
-    // Never suppress a line without an event name, or one that reports a lost write. That line is
-    // the only record of which key was affected.
+    // Never suppress a line without an event name, or a `*.given-up` line. The latter reports a
+    // lost write, and is the only record of which key was affected.
     const isExempt = event === '' || event === 'record.given-up' || event === 'stage.given-up';
     const suppressedBefore = isExempt ? 0 : this.#admit(`${event} ${peer}`, errorText);
     if (suppressedBefore === undefined) return;

@@ -14,8 +14,10 @@ export class Histogram {
   #sumMs = 0;
 
   observe(ms: number): void {
-    // The bucket is ceil(log2(ms / 0.25)), computed by counting leading zeros. For example, 3 ms
-    // falls into bucket 4, whose bound is 4 ms. Bucket 16 holds everything above the last bound.
+    // The bucket is ceil(log2(ms / 0.25)), computed without a logarithm: for a whole number n,
+    // ceil(log2(n)) is the bit length of n - 1, which is 32 minus its leading zeros. So a duration
+    // of 3 ms falls into bucket 4, whose bound is 4 ms. Bucket 16 holds everything above the last
+    // bound.
     const bucket = ms <= 0.25 ? 0 : ms > 8_192 ? 16 : 32 - Math.clz32(Math.ceil(ms * 4) - 1);
     (this.#counts[bucket] as number)++;
     this.#sumMs += ms;

@@ -19,12 +19,13 @@ export function copyKeyPrefix(key: Uint8Array): Uint8Array {
 /**
  * Counts frequent keys in a sample of the requests, in constant memory (Misra and Gries, Finding
  * Repeated Elements, 1982). When a new key finds the table full, all counts are decremented, and
- * keys that reach zero are evicted. A count is therefore too low by at most 1/65 of the sample.
+ * keys that reach zero are evicted. A count is therefore too low by at most 1 / (TABLE_SIZE + 1) of
+ * the sample.
  */
 export class HotKeys {
   /**
-   * The counts by key hash. A key is copied only when it is sampled again, which most keys never
-   * are.
+   * The counts by key hash. `key` stays undefined until a second sample of the key, which saves
+   * copying most keys. Until then, the entry is not reported.
    */
   readonly #table = new Map<number, { key: Uint8Array | undefined; count: number }>();
   #untilSample = SAMPLE_EVERY;

@@ -59,7 +59,8 @@ export class ObservedBackend implements KvBackend {
   async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { stopwatch, requests } = this.deps;
     const kind = PAGE_OPERATIONS[request.kind];
-    // Long polls and snapshot holds wait by design, so their duration is not recorded.
+    // Two kinds of requests wait by design, so their duration is not recorded: long polls for
+    // changes, and the 'hold' step of a backup, which has the replicas keep a snapshot.
     const isLongWait =
       kind === 'changes' || (request.kind === 'snapshot' && request.step === 'hold');
     const startedAtMs = isLongWait ? undefined : stopwatch.sharedMs();

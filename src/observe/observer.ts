@@ -29,6 +29,11 @@ import { RingBuffer } from './recent-items.js';
 /** How many of the busiest client connections the slow request report lists. */
 const MAX_LISTED_CLIENTS = 5;
 
+const RECORD_COMPARISONS_EVERY_MS = 1_000;
+/** How often request problems are summarized in the log, and the counts of hot keys are halved. */
+const SUMMARIZE_EVERY_MS = 10_000;
+const MINUTE_MS = 60_000;
+
 export interface ObserverOptions extends SystemPorts {
   readonly nodeId: string;
   readonly release: string;
@@ -111,12 +116,12 @@ export class Observer implements NodeDiagnostics {
     this.#node = node;
     this.#cancelTimers = [
       timers.every(TICK_MS, () => this.#loopMonitor.tick(this.stopwatch.nowMs())),
-      timers.every(1_000, () => this.#recordComparisons(node)),
-      timers.every(10_000, () => {
+      timers.every(RECORD_COMPARISONS_EVERY_MS, () => this.#recordComparisons(node)),
+      timers.every(SUMMARIZE_EVERY_MS, () => {
         this.requests.summarize();
         this.hotKeys.decay();
       }),
-      timers.every(60_000, () => {
+      timers.every(MINUTE_MS, () => {
         this.requests.slowest.startNextMinute();
         this.disk.slowest.startNextMinute();
       }),
@@ -131,7 +136,7 @@ export class Observer implements NodeDiagnostics {
     await this.#exporter?.stop();
   }
 
-  /** Returns the load statistics for the node's status. */
+  /** Returns the load statistics for the node's status. The caller adds the omitted fields. */
   load(peerIds: readonly string[]): Omit<LoadStatus, 'resources' | 'hedges' | `commit${string}`> {
     const nowMs = this.stopwatch.nowMs();
     return {
@@ -198,7 +203,7 @@ const BLOCKED_MS = 500;
  */
 export class EventLoopMonitor {
   readonly #delay = new Histogram();
-  readonly #lastMinute = new RingBuffer<number>(60_000 / TICK_MS);
+  readonly #lastMinute = new RingBuffer<number>(MINUTE_MS / TICK_MS);
   /** When the next tick is due. Infinity makes the first tick count as on time. */
   #dueMs = Infinity;
 

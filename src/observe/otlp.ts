@@ -90,8 +90,9 @@ export class OtlpExporter {
 
   add(span: Span): void {
     const { ratio, maxQueued, maxBatch } = this.settings;
-    // The last 56 bits (14 hex digits) of a trace id are random. They are scaled to a number
-    // between 0 and 1, and compared with the ratio, so that all nodes choose the same traces.
+    // The last 56 bits (14 hex digits) of a trace id are random. Scaled to the range 0 to 1, they
+    // decide the sampling: a trace is exported if its number is in the top `ratio` of that range.
+    // All nodes thus choose the same traces.
     if (ratio < 1 && 1 - Number.parseInt(span.traceId.slice(-14), 16) / 2 ** 56 >= ratio) return;
     if (this.#queue.length < maxQueued) this.#queue.push(span);
     else this.dropped++;
@@ -247,7 +248,8 @@ function isSuccess(status = 0): boolean {
 }
 
 /**
- * Whether the collector may have rejected the encoding. Collectors report that as 415, 400 or 500.
+ * Whether the collector may have rejected the encoding. Collectors differ in how they report that
+ * (415, 400 or 500), so any error counts that has no other known meaning.
  */
 function mayRefuseEncoding({ status = 0 }: PostResult): boolean {
   return status >= 400 && !RETRYABLE_STATUSES.has(status) && !UNRELATED_TO_ENCODING.has(status);

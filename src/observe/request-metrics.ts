@@ -19,7 +19,7 @@ const SLOW_MS = 1_000;
 
 /**
  * These operations and codes are reported even with a count of zero, so that Prometheus's `rate()`
- * sees the first failure.
+ * sees the first failure. The operation 'outcome' asks whether an earlier write took effect.
  */
 const COMMON_OPERATIONS = ['get', 'put', 'scan', 'outcome'];
 const COMMON_CODES = ['NO_QUORUM', 'TIMED_OUT', 'OVERLOADED', 'UNAVAILABLE'];
@@ -52,6 +52,7 @@ export interface FinishedRequest {
 
 interface Result {
   readonly code?: ErrorCode | undefined;
+  /** What each replica responded, if the coordinator has recorded that. */
   readonly receipt?: Receipt | undefined;
   readonly record?: Uint8Array | undefined;
   /** For a paged request: the total size of the page's records. */
@@ -90,7 +91,8 @@ export class RequestMetrics {
   readonly failed = new RingBuffer<LoggedRequest>(MAX_RETAINED_FAILURES);
   /**
    * The id of the replica that responded most recently, which `TracedPeer` sets. A request succeeds
-   * as soon as the last response that it needs arrives, so this is the replica that it waited for.
+   * as soon as the last response that it needs arrives. So when a request succeeds, this is the
+   * replica that it waited for.
    */
   lastResponder = '';
   /** The meter for requests that are counted, but not timed. */

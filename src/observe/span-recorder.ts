@@ -27,8 +27,8 @@ export interface OpenSpan extends Pick<Span, 'texts' | 'numbers'> {
 export class SpanRecorder {
   readonly #ring = new RingBuffer<Span>(MAX_RETAINED_SPANS);
   /**
-   * The last span id: four random bytes and a counter. Generating a random id each time would cost
-   * more than the rest of the span.
+   * The last span id: four random bytes, and a four-byte counter with a random start. Generating a
+   * random id each time would cost more than the rest of the span.
    */
   readonly #id: Buffer;
 

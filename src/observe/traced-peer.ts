@@ -17,7 +17,10 @@ import type { RequestMetrics } from './request-metrics.js';
 import type { OpenSpan, SpanRecorder } from './span-recorder.js';
 import type { Stopwatch } from './stopwatch.js';
 
-/** The span name for each `ApplySource`. */
+/**
+ * The span name for each kind of write call: a plain write, a Paxos accept, a repair's copy, and
+ * storing, releasing or discarding (`drop`) a transaction's stage.
+ */
 const APPLY_METHODS = {
   write: 'Apply',
   accept: 'Accept',
@@ -92,7 +95,8 @@ export class TracedPeer extends ForwardingPeer {
 
   /**
    * Called just before the coordinator counts this replica's response. If that response completes a
-   * slow request, the report names this replica as the one that it waited for.
+   * slow request, the slow request report names this replica as the one that the request waited
+   * for. `latency` is the coordinator's live statistics object, so it is stored only once.
    */
   onResponseCounted(latency: ResponseTimes): void {
     this.latency ??= latency;

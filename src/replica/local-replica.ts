@@ -122,6 +122,7 @@ export class LocalReplica extends ForwardingPeer {
   /** The provisional writes and commit decisions of transactions that have not finished. */
   readonly openRecords: OpenRecords;
   readonly stages: StageTable;
+  /** Delays a read until earlier acknowledged writes to its key are visible here. */
   readonly readGate: ReadGate;
   /** How long ago each client lock was last renewed. */
   readonly lockAges: LockAges;
@@ -190,7 +191,7 @@ export class LocalReplica extends ForwardingPeer {
     this.memberList = memberList;
     this.placementGate = placementGate;
 
-    // 3. Reads and background work. Parts that get `this` use only the two layers above.
+    // 3. Reads and background work. Parts that get `this` use only storage and membership.
     const records = { store, commit, known };
     this.readGate = new ReadGate(known.stages, this.trailingAccepts, commit.times, timers);
     this.#reads = new ReadBatching(store, clock, timers, horizonTable, known);
@@ -314,7 +315,8 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   /**
-   * Issues a version for a request that has none. Rejects with a KvError whose outcome is 'none'.
+   * Issues a version for a request that has none. Rejects with a KvError whose outcome is 'none'
+   * (no effect).
    */
   stamp(): Promise<Version> {
     return this.#clockBound.stamp();
@@ -379,7 +381,9 @@ export class LocalReplica extends ForwardingPeer {
     this.#knownRecords.releasedBytes = bytes;
   }
 
-  /** Checks one of `parts` shares of the store's files for damage: see {@link Store.checkFiles}. */
+  /**
+   * Verifies the checksums of subset number `part` of the store's files, out of `parts` subsets.
+   */
   checkFiles(part: number, parts: number): Promise<void> {
     return this.#folder.store.checkFiles(part, parts);
   }
@@ -395,7 +399,10 @@ export class LocalReplica extends ForwardingPeer {
     await this.#commit.addToNextBatch((batch) => void batch.put(key, seal(key, value)));
   }
 
-  /** Frees space of deleted entries: see {@link Store.compact}. Rejects with a StoreError. */
+  /**
+   * Compacts a small key range that starts at `from`, to free the space of deleted entries. Returns
+   * where the next range starts, or undefined after the last. Rejects with a StoreError.
+   */
   compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
     return this.#folder.store.compact(from);
   }
@@ -410,7 +417,9 @@ export class LocalReplica extends ForwardingPeer {
     return checkDisk(deps, signal, onProgress).catch(this.#throwAsKvError);
   }
 
-  /** Rejects with a KvError. */
+  /**
+   * Finds the most frequent key group in a sample of the partition's keys. Rejects with a KvError.
+   */
   samplePartition(partition: number): Promise<PartitionSample> {
     return samplePartition(this.#folder.store, partition).catch(this.#throwAsKvError);
   }
@@ -451,6 +460,7 @@ export class LocalReplica extends ForwardingPeer {
       /** Corrupt records that have been repaired. */
       mended: known.corrupt.repaired,
       scrubPasses: sweeper.swept / PARTITIONS,
+      /** How often a sweep has found that the Merkle trees differ from the disk. */
       treesDiffered: sweeper.differed,
       driftRefusals: this.#driftCheck.refusals,
       corrupt: this.#commit.corrupt + this.#reads.corrupt,
@@ -470,14 +480,14 @@ export class LocalReplica extends ForwardingPeer {
 
   async #close(): Promise<void> {
     this.#stopping = true;
-    const [isIntact] = await Promise.all([
+    const [isStoreHealthy] = await Promise.all([
       this.hints.stop().then(() => this.#commit.stop()),
       this.horizons.hidden.stop(),
       this.#reads.stop(),
       this.#scans.stop(),
     ]);
     try {
-      await closeDataFolder(this.#folder, isIntact, (batch) => {
+      await closeDataFolder(this.#folder, isStoreHealthy, (batch) => {
         // Unfinished transactions are tracked only in memory. Discarding the trees makes the next
         // start read all records, and so find those transactions again.
         if (this.openRecords.size > 0) this.trees.clear();

@@ -20,8 +20,8 @@ const RPC_TIMEOUT_MS = 5_000;
  * 1. `promise`: Replicas reject new writes at or below the horizon.
  * 2. The caller compares the replicas, and continues only if nothing differs at or below the
  *    horizon.
- * 3. `seal`: Replicas also reject repair copies there, provided that nothing has changed since the
- *    promise.
+ * 3. `seal`: Replicas also reject repair copies at or below the horizon, provided that nothing has
+ *    changed since the promise.
  * 4. `commit`: Replicas drop the tombstones.
  *
  * Each step must succeed on all replicas. If a method rejects (with a KvError that says why), the
@@ -41,6 +41,7 @@ export class HorizonVote {
     private readonly horizon: Uint8Array,
     readonly replicas: readonly Peer[],
     private readonly clock: Clock,
+    /** The version of the member list from which `replicas` were taken. */
     private readonly placementVersion = 1,
   ) {}
 
@@ -77,8 +78,10 @@ export class HorizonVote {
       this.#isSealed = true;
     } catch (error) {
       // A replica that misses this release is notified in the next vote.
-      // `promised` identifies this vote, here and in a commit. A replica refuses the call if it has
-      // since promised a later vote's horizon.
+      //
+      // `horizon` is the horizon to release, and `promised` identifies the vote that asks for it.
+      // They differ only in `#finishEarlierVote`. A replica refuses the call if it has since
+      // promised a later vote's horizon.
       await this.#callAll(() => [
         'release-horizon',
         { partition, horizon, promised: horizon },

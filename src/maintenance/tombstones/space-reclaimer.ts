@@ -112,8 +112,7 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
    */
   #shouldCompactFullDisk(deleted: DeletedCounts): boolean {
     const hasNewDeletes = deleted.bytes > (this.#lastCompaction?.bytes ?? 0);
-    // The reserve is open to 'repair' writes, so this empty write fits if any of the reserve is
-    // left.
+    // 'repair' writes may use the reserve, so one of 0 bytes is admitted if any reserve is left.
     const hasReserveLeft = this.options.replica.space?.admit(0, 'repair');
     const hasJustFilledUp = !this.#wasFull;
     if (hasReserveLeft) return hasNewDeletes || hasJustFilledUp;
@@ -146,9 +145,9 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
     this.#lastCompaction = deleted;
     const { storeBytes: before } = await replica.status();
     if (deleted.bytes >= MIN_RELEASED_BYTES) {
-      // Recently written values and their deletes may still be in LevelDB's memory. This first step
-      // flushes both into one table. LevelDB drops the values only when it merges that table with a
-      // second one. Saving the count is a write that creates the second table.
+      // Recently written values and their deletes may still be in LevelDB's memory. A first call of
+      // `compact` flushes both into one table. LevelDB drops the values only when it merges that
+      // table with a second one. Saving the count is a write that creates the second table.
       await replica.compact();
       await this.#saveReleasedBytes();
     }

@@ -8,7 +8,10 @@ import { DEFAULT_LIMITS } from '../../core/limits.js';
 const WIDE_PRIME = 2 ** 32 - 5;
 const NARROW_PRIME = 2 ** 23 - 15;
 const PART_COUNT = 3;
-/** Sums are reduced after this many bytes, so that a double holds them: 16 × 2^16 × 2^32 is 2^52. */
+/**
+ * The sums are reduced modulo their primes after this many bytes, so that a double holds them
+ * exactly: 16 terms of 16 bits, each times a factor of 32 bits, add up to less than 2^52.
+ */
 const BYTES_PER_REDUCTION = 32;
 
 /** Longer keys all get a zero fingerprint. Coordinators reject such keys. */
@@ -48,8 +51,9 @@ export class Fingerprint {
     let a = length * (factors[0] as number);
     let b = length * (factors[1] as number);
     let c = length * (factors[2] as number);
-    // A single loop would call `modulo` in a rare branch. V8 would not inline that call, and would
-    // then store every intermediate sum on the heap.
+    // The outer loop reduces the sums once per chunk. A single loop would call `modulo` in a rare
+    // branch. V8 would not inline that call, and would then store every intermediate sum on the
+    // heap.
     for (let i = 0, at = PART_COUNT; i < length;) {
       const end = Math.min(i + BYTES_PER_REDUCTION, length);
       for (; i < end; i += 2, at += PART_COUNT) {

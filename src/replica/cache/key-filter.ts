@@ -13,7 +13,10 @@ export class KeyFilter {
   constructor(private readonly bytes: number) {}
 
   add(wordHash: number, bitsHash: number): void {
-    const words = (this.#words ??= new Int32Array(Math.ceil(this.bytes / 4)));
+    const words = (this.#words ??= new Int32Array(
+      Math.ceil(this.bytes / Int32Array.BYTES_PER_ELEMENT),
+    ));
+    // The shift makes the signed hash non-negative.
     const index = (wordHash >>> 1) % words.length;
     words[index] = (words[index] as number) | toBitMask(bitsHash);
   }
@@ -31,8 +34,8 @@ export class KeyFilter {
 }
 
 /**
- * Builds a mask of up to four bits from the hash. Each shift uses only the low five bits of its
- * count.
+ * Builds a mask of up to four bits, whose positions are four 5-bit fields of the hash. The fields
+ * need no masking, because `1 << n` uses only the low five bits of `n`.
  */
 function toBitMask(hash: number): number {
   return (1 << hash) | (1 << (hash >>> 5)) | (1 << (hash >>> 10)) | (1 << (hash >>> 15));

@@ -30,7 +30,7 @@ export class KeyIndexLoader {
   loadFailed = false;
   /** Resolves when all loads started so far have ended. */
   #loading: Promise<unknown> = Promise.resolve();
-  /** How many records had been repaired when the load began. */
+  /** The value of `corruptKeys.repaired`, the count of repaired records, when the load began. */
   #repairedAtStart = 0;
 
   /** `onCorrupt` is called for each corrupt record that a load finds. */
@@ -88,6 +88,7 @@ export class KeyIndexLoader {
     try {
       // Use a snapshot (`view`) with its own cursor. The store's plain cursor would skip an
       // unreadable block, return the older records that the block masked, and fail only at the end.
+      // `VIEW_END` is an upper bound for the view's reads, above all records.
       const view = this.store.view(VIEW_END);
       try {
         const cursor = view.cursor(ALL_RECORDS);
@@ -117,6 +118,10 @@ export class KeyIndexLoader {
     }
   }
 
+  /**
+   * Has the store verify the checksums of its unchecked files, one by one, up to the scan's
+   * position `upTo`. Without `upTo`, it verifies all that remain. Rejects if a file is damaged.
+   */
   async #checkFiles(generation: number, upTo?: Uint8Array): Promise<void> {
     while (this.#generation === generation) if (!(await this.store.checkNextFile?.(upTo))) return;
   }
@@ -126,8 +131,8 @@ export class KeyIndexLoader {
     const keyHash = hashKey(key, this.keyGroups);
     if (!isIntact(keyHash, record)) {
       // The snapshot may show damage that has been repaired since. So report the key only if no
-      // repair has happened. Otherwise just send its lookups to the disk: if the record is still
-      // corrupt, a read or the periodic scrub will notice.
+      // repair has happened. Otherwise just mark it as unindexed, so that its lookups go to the
+      // disk: if the record is still corrupt, a read or the periodic scrub will notice.
       if (this.corruptKeys.repaired === this.#repairedAtStart) this.onCorrupt(key, keyHash);
       else this.index.markUnindexed(key);
       return;

@@ -23,7 +23,10 @@ const FINGERPRINT_0_AT = 8;
 const FINGERPRINT_1_AT = 12;
 const FINGERPRINT_2_AT = 16;
 const FINGERPRINT_2_SHIFT = 9;
-/** The lowest bit of this byte is set if the entry was used since the clock hand last passed it. */
+/**
+ * The lowest bit of this byte is the *used bit*, which protects a recently used entry from
+ * eviction.
+ */
 const USED_AT = 18;
 /** The record's size, rounded up to a power of `SIZE_STEP` and stored as the exponent. */
 const SIZE_AT = 19;
@@ -35,7 +38,10 @@ const HEADER_AT = 20;
 const LAST_HEADER_BYTE = HEADER_BYTES - 1;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
-/** Bloom filter bytes per slot. With 5, the filter holds five times as many keys as the index. */
+/**
+ * Bloom filter bytes per slot: a key's 50 bytes of memory, minus the slot's 45. At one byte per
+ * key, the filter holds five times as many keys as the index.
+ */
 const FILTER_BYTES = INDEX_BYTES_PER_KEY - SLOT_BYTES;
 
 /** Slots are allocated in pages of 2^12. */
@@ -74,7 +80,7 @@ export class KeyIndex {
   /** The size of the largest record seen so far, including its key. */
   maxEntryBytes = 0;
   readonly #fingerprint: Fingerprint;
-  /** The results of `#findSlots`: each key's fingerprint, and its slot. */
+  /** The results of `#findSlots`: each key's fingerprint (three numbers per key), and its slot. */
   readonly #batchParts = new Int32Array(3 * MAX_BATCH_KEYS);
   readonly #batchSlots = new Int32Array(MAX_BATCH_KEYS);
   readonly #unindexedFilter: KeyFilter;
@@ -231,7 +237,8 @@ export class KeyIndex {
       this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + record.length);
       return this.#replaceHeader(slot, record, record.length);
     });
-    // New entries come last, because each may take a slot that was found for another key.
+    // Now insert the keys that were not indexed. That must come last, because an insertion may
+    // evict an entry whose slot the batch lookup has already returned.
     for (let i = 0; i < keys.length; i++)
       shrinkBytes[i] ??= this.set(keys[i] as Uint8Array, records[i] as Uint8Array);
     return shrinkBytes;
@@ -261,6 +268,7 @@ export class KeyIndex {
     if (slot === NONE) return undefined;
     const bytes = this.#sizeAt(slot);
     this.#unlink(slot);
+    // Move the last entry into the hole, so that the entries stay in the first slots.
     if (slot < --this.size) this.#moveEntry(this.size, slot);
     return bytes;
   }

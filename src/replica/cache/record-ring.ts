@@ -94,10 +94,10 @@ export class RecordRing {
    * that is valid until the next record is added or replaced.
    */
   get(position: number): Uint8Array | undefined {
-    const slab = this.#ring;
-    if (position < this.#end - slab.length) return undefined;
+    const ringBytes = this.#ring;
+    if (position < this.#end - ringBytes.length) return undefined;
     const offset = this.#offsetOf(position);
-    return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(slab, offset));
+    return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(ringBytes, offset));
   }
 
   /**
@@ -119,13 +119,13 @@ export class RecordRing {
 
   /** Returns the lookup table index of the record with this header, or NO_WAY. */
   #findWay(header: Uint8Array): number {
-    const slab = this.#ring;
+    const ringBytes = this.#ring;
     const setStart = this.#setStart(header);
     for (let way = setStart; way < setStart + WAYS; way++) {
       const position = this.#positions[way] as number;
-      if (position < this.#end - slab.length) continue;
+      if (position < this.#end - ringBytes.length) continue;
       const offset = this.#offsetOf(position) + LENGTH_BYTES;
-      if (compareBytesAt(slab, offset, header, 0, HEADER_BYTES) === 0) return way;
+      if (compareBytesAt(ringBytes, offset, header, 0, HEADER_BYTES) === 0) return way;
     }
     return NO_WAY;
   }
@@ -140,7 +140,8 @@ export class RecordRing {
 
   /** Returns the lookup table index at which the header's set starts. */
   #setStart(header: Uint8Array): number {
-    // A header begins with the record's digest, which serves as the hash.
+    // A header begins with the record's digest, which serves as the hash. The shift makes it a
+    // small non-negative integer.
     return ((readI32(header, 0) >>> 2) % (this.#positions.length / WAYS)) * WAYS;
   }
 
@@ -162,7 +163,8 @@ export class RecordRing {
     this.#buffer = new ArrayBuffer(bytes);
     this.#ring = new Uint8Array(this.#buffer);
     this.#positions = new Float64Array(Math.ceil(bytes / RING_BYTES_PER_SET) * WAYS);
-    // Callers may still hold old positions. Skip a whole lap, so that those count as overwritten.
+    // Callers may still hold old positions. Round up to the start of a lap, and skip one more lap,
+    // so that those positions count as overwritten.
     this.#end = (Math.ceil(this.#end / bytes) + 1) * bytes;
   }
 }

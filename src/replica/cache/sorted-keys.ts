@@ -243,8 +243,8 @@ export class SortedKeys {
   }
 
   /**
-   * Enforces the memory limit by dropping blocks that no scan has read since the hand last passed
-   * them (the clock algorithm).
+   * Enforces the memory limit with the clock algorithm: `#clockHand` cycles through the blocks, and
+   * drops each block that no scan has read since its last visit.
    */
   #evict(): void {
     while (this.bytes > this.maxBytes()) {

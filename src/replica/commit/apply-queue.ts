@@ -11,7 +11,7 @@ export interface PendingGroup {
   readonly slots: number[];
   /** The total size of the calls' keys and records. */
   bytes: number;
-  /** Whether any call stores, releases or drops a stage, and so needs a `StageGroup`. */
+  /** Whether any call stores, releases or discards a transaction's stage. */
   hasStageSteps: boolean;
 }
 

@@ -44,8 +44,8 @@ interface ChangeSource {
    */
   horizonOf(partition: number): Uint8Array;
   /**
-   * Resolves when the stages and the batch in flight have been reported to the buffer. Rejects if
-   * the disk fails, or a stage stays undecided.
+   * Resolves when the current stages have been released, and their records and the batch in flight
+   * have been reported to the buffer. Rejects if the disk fails, or a stage stays undecided.
    */
   whenReported(): Promise<void>;
 }
@@ -131,8 +131,8 @@ export class ChangeBuffer {
     const epoch = this.#epoch;
     if (epoch === undefined || winners.length === 0) return;
     for (const { key, keyHash, stored, winner } of winners) {
-      // Records copied into a partition that is not served yet would evict entries that watchers
-      // need.
+      // Skip records that are copied into a partition that is not served yet. They would evict
+      // entries that watchers need.
       if (!this.serves(partitionOf(keyHash))) continue;
       if (this.#staysAbsent(keyHash, winner as Uint8Array, stored)) continue;
       if (!isInvisibleChange(winner as Uint8Array, stored)) epoch.add(key, keyHash, winner);
@@ -205,7 +205,8 @@ function isInvisibleChange(record: Uint8Array, previousRecord: Uint8Array | unde
     return compareVersions(versionOf(record), versionOf(previousRecord)) === 0;
   // A write without Paxos is always a change.
   if (isPlainRecord(record)) return false;
-  // `previousRecord` may be cut off before the field that says when its value last changed.
+  // `previousRecord` may be only a header, which lacks the field that says when its value last
+  // changed.
   const hasAllMetadata = isExtendedHeader(previousRecord);
   if (!hasAllMetadata) return false;
   return compareVersions(changedVersionOf(record), changedVersionOf(previousRecord)) === 0;

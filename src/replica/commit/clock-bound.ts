@@ -40,8 +40,8 @@ export class ClockBound {
   constructor(private readonly options: ClockBoundOptions) {}
 
   /**
-   * Issues a new version. Waits for a sync only if the limit has been reached. Rejects with a
-   * KvError whose outcome is 'none'.
+   * Issues a new version. Waits for a sync only if the limit has been reached. If the new limit
+   * cannot be stored, rejects with a KvError whose outcome is 'none' (the request had no effect).
    */
   async stamp(): Promise<Version> {
     const { hlc, maxDriftMs } = this.options;
@@ -106,6 +106,8 @@ export class ClockBound {
     const { hlc, clock, random, maxDriftMs } = this.options;
     const aheadMs = driftMs(hlc.latest, clock.wallMs());
     if (aheadMs <= REPLICA_DRIFT_FACTOR * maxDriftMs) return;
+    // This is the last version of the millisecond before, so the next version is `maxDriftMs`
+    // ahead.
     const resumeAfter = maxVersionAt(Math.floor(clock.wallMs()) + maxDriftMs - 1);
     // The new writer id has 64 random bits, in two halves.
     const writer = random.bytes(8);

@@ -25,15 +25,22 @@ export class DriftCheck {
   constructor(private readonly options: DriftCheckOptions) {}
 
   /**
-   * Every ballot must exceed the key's version, so a version from a clock that was an hour fast
-   * would block its key for an hour. A ballot is therefore exempt if it is at most one millisecond
-   * above `highestKnownMs`, the key's highest wall time on any replica that the coordinator knows
-   * of.
+   * Checks a Paxos ballot. Every ballot must exceed the key's version. If a clock that was an hour
+   * fast had issued that version, the drift check would reject all ballots for an hour. A ballot is
+   * therefore exempt if it is at most one millisecond above `highestKnownMs`, the key's highest
+   * wall time on any replica that the coordinator knows of.
    */
   readonly checkBallot = (ballot: Uint8Array, highestKnownMs: number): ReplicaFailure | undefined =>
-    this.observeVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
+    this.observeVersion(
+      ballot,
+      /* offset */ 0,
+      /* shouldCheckDrift */ readWallMs(ballot, 0) > highestKnownMs + 1,
+    );
 
-  /** Takes the version that is encoded at `offset`. Without `shouldCheckDrift`, accepts any. */
+  /**
+   * Checks the version that is encoded at `offset`. If `shouldCheckDrift` is false, any version is
+   * accepted.
+   */
   observeVersion(
     bytes: Uint8Array,
     offset: number,

@@ -202,6 +202,7 @@ export class GroupCommit {
     return this.#failure === undefined;
   }
 
+  /** Queues the write again once the stage that locks its key has been released. */
   readonly #deferWrite = (stage: Stage, call: ApplyCall, slot: number): void =>
     void this.#defer(stage, call, (failure) => {
       const refusal = failure ?? this.apply(call, slot);
@@ -216,8 +217,8 @@ export class GroupCommit {
 
   /**
    * Holds back a call whose key is locked by a stage, and calls `resume` after the release. A
-   * stream of transactions could starve the call, so the key is not staged again until the next
-   * batch has run.
+   * stream of transactions could starve the call. So the call is counted as a waiting writer until
+   * the next batch has run, which keeps new stages off its key.
    */
   async #defer(
     stage: Stage,
@@ -331,6 +332,9 @@ export class GroupCommit {
     const { meter } = this.#store;
     const { promises, clock } = this.options;
     meter?.onCommitStarted(group?.calls.length ?? 0);
+    // `writes` holds the calls that store records, and `staging` those that store, release or
+    // discard stages. For both, and for `prepares`, `decide` accepts or rejects each call in
+    // memory.
     const writes = this.#createGroup(group?.calls.length ?? 0);
     const staging = group?.hasStageSteps
       ? new StageGroup(this.#deps, this.guards, writes)
@@ -376,7 +380,7 @@ export class GroupCommit {
       }
       promises.entries.onSynced();
     } else meter?.onCommitEnded(/* hasSynced */ false);
-    // Every record whose guard has passed is now on disk, so nobody needs to wait for a sync.
+    // Every guarded accept that has passed its check is now on disk.
     this.guards.isAnyUnsynced = false;
     this.#knownRecords.onSynced(winners);
     // A Paxos promise ends once the key's record on disk has reached the promised ballot.
@@ -392,8 +396,8 @@ export class GroupCommit {
 
   #createGroup(calls: number): RecordGroup {
     const { horizons, promises, known } = this.options;
-    // Some guards require a transaction's decision. One in this group counts, because it reaches
-    // the disk in the same batch as the guarded record.
+    // Some guarded accepts require that this replica has a transaction's decision. A decision in
+    // this group counts, because it reaches the disk in the same batch as the guarded record.
     const findDecision = (key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined =>
       writes.find(key, keyHash)?.winner ?? known.open.findDecision(key);
     const writes: RecordGroup = new RecordGroup(calls, {

@@ -22,6 +22,7 @@ export async function lookUpGroupKeys(
   let corruptCount = 0;
   let start = 0;
   while (start < keys.length) {
+    // Take as many keys as fit in the memory limit of one store read.
     const end = knownRecords.findReadEnd(keys, start, keys.length);
     corruptCount += await lookUpChunk(store, keys.slice(start, end), knownRecords);
     start = end;

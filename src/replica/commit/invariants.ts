@@ -28,14 +28,17 @@ export function assertMayStore(
   stages: StageTable | undefined,
 ): void {
   const { key, keyHash, record, source } = call;
+  // 'stage' and 'drop' calls store and discard a stage, and carry no record of a key.
   invariant(source !== 'stage' && source !== 'drop', 'a stage would be stored as a record');
+  // A `StagedKey` call stores a record of a stage that is being released.
   const isReleased = call instanceof StagedKey;
   invariant(!isReleased || call.stage.isCommitted, 'an uncommitted value would be stored');
   invariant(
     source === 'copy' || !isAtOrBelow(record, horizons.of(partitionOf(keyHash)).promised),
     'a new write would be stored below a promised tombstone GC horizon',
   );
-  // A rebuild suspends promises and stores whatever its sources have, so the rest does not apply.
+  // A rebuild suspends promises and stores whatever its sources have, so the remaining checks do
+  // not apply.
   if (!promises.isEnforced(keyHash)) return;
   invariant(
     isReleased || stages?.findLock(call) === undefined,
@@ -49,7 +52,8 @@ export function assertMayStore(
   if (current === undefined) return;
   invariant(!hasIntent(current) || !isPlainRecord(record), 'a plain write would replace an intent');
   // A client can violate this check, by marking two attempts of a transaction as fresh. It must not
-  // crash a production node that way, so only thorough checking includes it.
+  // crash a production node that way, so the check runs only with the extra assertions that tests
+  // enable (`isThorough`).
   if (isThorough() && source === 'accept' && !isPlainRecord(current)) {
     invariant(
       compareBytesAt(record, VERSION_OFFSET, current, VERSION_OFFSET, VERSION_BYTES) !== 0,

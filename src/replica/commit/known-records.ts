@@ -220,8 +220,9 @@ export class KnownRecords {
    * learn which value a read should find. It does not mark the key as recently used, because
    * background work reads all keys.
    *
-   * It returns undefined for a very large record, so that the store reads only that record's block
-   * instead of one in every level.
+   * It returns undefined for a record that exceeds one shard of LevelDB's block cache. Without an
+   * expected header, the store reads only that record's block, instead of one block in every
+   * LevelDB level.
    */
   expectedHeader(storeKey: Uint8Array): Uint8Array | undefined {
     if (!isRecordKey(storeKey)) return undefined;
@@ -366,12 +367,13 @@ export class KnownRecords {
     }
     const keys = winners.map(({ key }) => key);
     const records = winners.map(({ winner }) => winner as Uint8Array);
+    // For each key: by how many bytes its record has shrunk, or undefined if it was not indexed.
     const indexedShrinkBytes = this.index.setMany(keys, records);
     for (let i = 0; i < winners.length; i++) {
       const { key, keyHash, stored, storedBytes = stored?.length } = winners[i] as GroupKeyState;
       const record = records[i] as Uint8Array;
-      // If the key was indexed, the index tells by how much its record has shrunk. Otherwise
-      // `storedBytes` is the size of the old record, or undefined if there was none.
+      // For a key that was not indexed, `storedBytes` is the size of the old record. A new key has
+      // none, and so releases 0 bytes.
       const oldBytes = storedBytes ?? record.length;
       this.#addReleasedBytes(indexedShrinkBytes[i] ?? oldBytes - record.length);
       // If the old record was cached, cache the new one, so that a frequently read key stays in

@@ -32,6 +32,7 @@ export class PrepareGroup {
    * record, DAMAGED, or the StoreError of a failed read.
    */
   readonly #found: Lookup[] = [];
+  /** For each call, its response, or 'waits' if it was handed to `defer`. */
   readonly #responses: (PrepareResponse | 'waits')[] = [];
 
   // The arrays are parallel, so that nothing is allocated per call.
@@ -130,8 +131,9 @@ export class PrepareGroup {
   }
 
   /**
-   * Shows a record that was read to `lockAges`, which tracks how long each client's lock has been
-   * unchanged. This Paxos round may store the same lock again, which must not count as a renewal.
+   * Passes the record that the lookup found to `lockAges`, which tracks how long each client's lock
+   * has been unchanged. This Paxos round may store the same lock again, which must not count as a
+   * renewal.
    */
   #trackLock(call: PrepareCall, found: Lookup, { lockAges }: KnownRecords): void {
     const isOnlyHeader = found === call.known;
@@ -160,9 +162,10 @@ export class PrepareGroup {
     if (refusal !== undefined) return refusal;
     assertPromised(call, promises, known.stages);
     const horizon = committed.length === 0 ? undefined : committed;
-    // If the key is a transaction's decision, the response reports this replica's vote: the version
-    // of its stage. Without a stage, it reports whether the replica has restarted since the
-    // transaction began, because the disk may then have lost a stage unnoticed.
+    // If the key is a transaction's decision, the response reports this replica's vote in `staged`:
+    // the version of its stage. `bindVote` makes the vote irrevocable, and returns false if it was
+    // already withdrawn. Without a stage, `hasRestarted` reports whether the replica has restarted
+    // since the transaction began, because the disk may then have lost a stage unnoticed.
     const stage = known.stages.find(call);
     const staged = stage?.bindVote() === true ? copyOfVersion(stage.record) : undefined;
     const lacksStage = stage === undefined && isDecisionKey(call.key);

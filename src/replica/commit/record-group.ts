@@ -1,4 +1,5 @@
-// The record writes that share one disk sync, and the state of their keys.
+// The record writes that share one disk sync, and the state of their keys. A key's *winner* is its
+// newest write in the group, provided that it is newer than the record on disk.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { compareKeys } from '../../core/scans/key-range.js';
@@ -51,7 +52,7 @@ export class RecordGroup implements CommittingKeys {
   readonly #keyStates: GroupKeyState[] = [];
   /** A chained hash table of the keys, by the low hash bits. A Map would be resized as it fills. */
   readonly #chains: (GroupKeyState | undefined)[] = [];
-  /** How many calls have been decided. */
+  /** How many calls {@link decide} has accepted or rejected so far. */
   #decided = 0;
   /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
@@ -129,7 +130,8 @@ export class RecordGroup implements CommittingKeys {
    */
   applyReleased(call: ApplyCall): ReplicaFailure | undefined {
     const keyState = this.stateOf(call);
-    const outcome = keyState.failure ?? this.#apply(keyState, call, undefined, false);
+    const outcome =
+      keyState.failure ?? this.#apply(keyState, call, /* space */ undefined, /* isLocked */ false);
     if (typeof outcome === 'object') return outcome;
     this.#released.push(call);
     return undefined;
@@ -151,6 +153,10 @@ export class RecordGroup implements CommittingKeys {
     }
   }
 
+  /**
+   * Returns 'taken' if the record becomes its key's winner, 'kept' if the current record stays,
+   * 'waits' if the stage that locks the key must be released first, or else a rejection.
+   */
   #apply(
     keyState: GroupKeyState,
     call: ApplyCall,

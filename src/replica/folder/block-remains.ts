@@ -32,7 +32,7 @@ export interface BlockRemains {
  */
 export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
   // A span is a range in which the block provably had only one key, that of `entry`. The range
-  // begins at `from`, and ends with that key.
+  // begins at `from`, and ends with that key. An entry is a pair of key and value.
   const spans: { from: Uint8Array; entry: StoreEntry }[] = [];
   for (const { startsBlock, entries } of runs) {
     // Where the next span would begin. Undefined after garbage, which may hide any key.
@@ -67,7 +67,7 @@ export function isPlausibleEntry(entry: StoreEntry): boolean {
   // An entry of the segment index, which lists the keys in each Merkle tree leaf, has no checksum.
   // But its prefix is derived from the hash of its user key, and can be recomputed.
   if (rangeContains(layout.ALL_SEGMENT_ENTRIES, key))
-    return isIndexedAs(key, false) || isIndexedAs(key, true);
+    return isIndexedAs(key, /* keyGroups */ false) || isIndexedAs(key, /* keyGroups */ true);
   if (value.length === 0 || rangeContains(layout.ALL_HINTS, key)) return true;
   return passesChecksum(entry) || (rangeContains(layout.ALL_RECORDS, key) && isPlaceholder(value));
 }

@@ -54,7 +54,7 @@ export async function openOrReplaceFolder(
   const { nodeId } = identity;
   const needsOperator = !hasCopies && !trustFolder;
   try {
-    // Damage that is found in this block is thrown as a 'corrupt' error, for the `catch` to handle.
+    // Any damage found here is thrown as a 'corrupt' error, for the `catch` to handle.
     if (needsOperator && (await opener.verify()) === 'damaged') {
       throw new StoreError('corrupt', 'its write-ahead log has lost writes');
     }
@@ -112,7 +112,8 @@ async function openOrDropBadBlocks(
     const isRepaired = await opener
       .repairBlocks?.((damage) => planReplacements(damage, options))
       .catch((failure: StoreError) => {
-        // The opener wraps the error with which the plan refuses another cluster's folder.
+        // `planReplacements` throws a KvError if the folder belongs to another cluster. The opener
+        // wraps that in a StoreError, so unwrap it.
         throw failure.cause instanceof KvError ? failure.cause : failure;
       });
     if (!isRepaired) throw error;

@@ -92,6 +92,10 @@ export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
 }
 
 const ENTRIES_PER_READ = 1_000;
+/**
+ * The value of a permanent entry just before the stages. It stops LevelDB iterators, which would
+ * otherwise step over all deleted stages in search of a live key.
+ */
 const SENTINEL = seal(SENTINEL_KEY, NO_BYTES);
 
 /** The open store, and the metadata that was loaded from it. */
@@ -163,8 +167,8 @@ export async function openDataFolder(
 }
 
 /**
- * Writes the clean shutdown marker, and closes the store. If `isStoreHealthy` is false, the store
- * has failed, and nothing is written.
+ * Writes the clean shutdown marker, together with the entries that `fill` adds, and closes the
+ * store. If `isStoreHealthy` is false, the store has failed, and nothing is written.
  */
 export async function closeDataFolder(
   folder: DataFolder,
@@ -280,7 +284,8 @@ async function loadExisting(
   if (previousIncarnation?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
   const storedServingState = isLogDamaged ? LOG_DAMAGED : await readServingState(store);
   const servingState = options.trustFolder ? SERVING : storedServingState;
-  // A folder that is being rebuilt, or that the operator had to vouch for, may be an old copy.
+  // A folder that is being rebuilt, or that the operator had to vouch for, may be an old copy, so
+  // it gets a new incarnation.
   const keepsIncarnation = !options.trustFolder && storedServingState.state !== 'refilling';
   const incarnation = keepsIncarnation
     ? previousIncarnation
@@ -307,9 +312,9 @@ async function loadExisting(
   const stoppedCleanly = !isLogDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
   const hasSentinel = (await store.get(SENTINEL_KEY)) !== undefined;
   const batch = writeFormat(store.batch(), features);
-  // Do not rewrite the sentinel, which sorts after nearly all keys. A block that held both it and
-  // the metadata would span the whole store, so damage to that block would put every key in
-  // question.
+  // Write the sentinel only if it is missing. It sorts after nearly all keys, so a block that held
+  // both it and this batch's metadata would span the whole store. Damage to that block would put
+  // every key in question.
   if (!hasSentinel) batch.put(SENTINEL_KEY, SENTINEL);
   // The commit also shows that the folder can be written, before the node reports that it is ready.
   await batch

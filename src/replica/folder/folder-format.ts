@@ -88,8 +88,8 @@ export async function readFormat(
     );
   }
   // A damaged store of format 5 may have lost its `needs` entry. An empty list would make
-  // `writeFormat` revert it to format 4, so assume the feature 'finalize'. The node relearns the
-  // other features from the members.
+  // `writeFormat` revert it to format 4, so assume 'finalize', the feature that stands for
+  // finalizing itself. The node relearns the other features from the members.
   const fallbackFeatures =
     format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
   const finalized = (await readJson<FinalizedFeatures>(store, NEEDS_KEY)) ?? fallbackFeatures;

@@ -21,14 +21,17 @@ export function requireSameKeyGroups(found: Owner, expected: Owner): void {
 
 /**
  * Like {@link requireSameKeyGroups}, for a damaged store. With the wrong setting, a repair would
- * not find the keys of key groups in the segment index, and would treat them as deleted.
+ * not find the keys of key groups in the segment index (the list of keys in each Merkle tree leaf),
+ * and would treat them as deleted.
  *
  * If the store has lost its identity entry, the setting is inferred from the segment index.
+ * `isIndexedAs` tells whether a given setting would have produced an index entry.
  */
 export async function verifyKeyGroups(
   expected: Owner,
   store: Pick<StoreDamage, 'get' | 'visitKeys'>,
 ): Promise<void> {
+  // `get` returns no bytes for an absent or lost entry, and `unseal` none if the checksum is wrong.
   const sealed = await store.get(IDENTITY_KEY);
   const json = sealed instanceof Uint8Array ? unseal(IDENTITY_KEY, sealed) : undefined;
   if (json !== undefined)

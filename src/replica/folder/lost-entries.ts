@@ -81,7 +81,8 @@ export async function planReplacements(
   const remains = await examineBlocks(damage);
   const { proven, gaps } = remains;
   const isLost = (key: Uint8Array) => isLostIn(damage, gaps, key);
-  // A stored member list shows that other nodes have joined a node that began alone.
+  // A member list is stored only after a membership change, so it shows that other nodes have
+  // joined a node that began alone.
   const hasPeers = !options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined;
   if (hasPeers) {
     const hasLostClusterState =
@@ -129,7 +130,10 @@ async function isLostIn(
   return gaps.some((gap) => rangeContains(gap, key)) && (await damage.get(key)) === 'lost';
 }
 
-/** Builds the replacements for metadata that can be recreated or deleted if it is lost. */
+/**
+ * Builds the replacements for metadata that can be recreated or deleted if it is lost. The entries
+ * that are also in `CLUSTER_STATE_KEYS` are recreated only on a node without peers.
+ */
 function buildFreshMetadata(options: LossOptions): Replacement[] {
   const { clusterId, clusterName, nodeId } = options.identity;
   const { IDENTITY_KEY, FORMAT_KEY, INCARNATION_KEY, SERVING_STATE_KEY } = meta;
@@ -191,7 +195,7 @@ async function replaceRecords(
       await planReplacement([indexEntryKey, layout.PRESENT], recordKey);
   };
   const replaceAllIfLost = (keys: Uint8Array[]) => Promise.all(keys.map(replaceIfLost));
-  // Find the lost keys through whatever still names them: first the salvaged entries, then the
+  // Find the lost keys through whatever still names them: first the proven entries, then the
   // index for lost records, and the records for lost index entries.
   await replaceAllIfLost(proven.map(([key]) => key));
   if (overlaps(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, replaceAllIfLost);
@@ -219,10 +223,8 @@ function findCandidateValues({ blocks }: StoreDamage, key: Uint8Array): Uint8Arr
     .map(([, value]) => value);
 }
 
-function overlaps(ranges: readonly StoreRange[], family: StoreRange): boolean {
-  return ranges.some(
-    (range) => rangeContains(range, family.gte) || rangeContains(family, range.gte),
-  );
+function overlaps(ranges: readonly StoreRange[], other: StoreRange): boolean {
+  return ranges.some((range) => rangeContains(range, other.gte) || rangeContains(other, range.gte));
 }
 
 function unboundedLossError(what: string): StoreError {

@@ -1,3 +1,6 @@
+// The data folder's entry about the cluster identity. The members choose that identity with Paxos,
+// so the entry also holds this node's votes, and says whether any of them may have been lost.
+
 import { toHex } from '../../core/bytes.js';
 import { NO_VOTES, type IdentityVotes } from '../../core/cluster/votes.js';
 

@@ -15,7 +15,7 @@ import { decodeHintedKey, type HintedKey, type HintedKeys } from './hinted-keys.
  * batch.
  */
 const BATCH_DELAY_MS = 10;
-/** Client writes share the disk batch, and each hint delays them, so the hints are limited. */
+/** Client writes share the disk batch, and each hint in it delays them. */
 const MAX_HINTS_PER_BATCH = 256;
 const RETRY_MS = 1_000;
 
@@ -46,7 +46,7 @@ export class HintSaver {
     this.#cancelTimer?.();
     await this.#saving;
     // Save until no hint is left unsaved.
-    if (this.#unsavedCount > 0) await this.#saveBatches(1).catch(() => {});
+    if (this.#unsavedCount > 0) await this.#saveBatches(/* minUnsaved */ 1).catch(() => {});
   }
 
   get #unsavedCount(): number {

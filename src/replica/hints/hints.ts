@@ -67,7 +67,7 @@ export class Hints {
 
   /** Starts loading the hints of earlier runs. No other code may change them in the store. */
   start(): void {
-    this.#loading = this.#load(1);
+    this.#loading = this.#load(/* attempt */ 1);
   }
 
   /** The total number of pending hints. */
@@ -152,7 +152,10 @@ export class Hints {
     this.#targets.get(nodeId)?.requeue(hintedKey);
   }
 
-  /** Drops all hints for a node that is no longer a member. */
+  /**
+   * Drops all hints for a node that is no longer a member. Does nothing until the saved hints are
+   * loaded.
+   */
   dropAllForNode(nodeId: string): void {
     if (!this.#isLoaded) return;
     for (const hintedKey of this.#targets.get(nodeId)?.clear() ?? []) {
@@ -225,6 +228,10 @@ export class Hints {
     this.#saver.saveSoon();
   }
 
+  /**
+   * Loads the saved hints. After `MAX_LOAD_ATTEMPTS` failures, delivery starts with those loaded so
+   * far.
+   */
   async #load(attempt: number): Promise<void> {
     const { timers, log } = this.options;
     try {

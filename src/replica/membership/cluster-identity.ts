@@ -52,6 +52,10 @@ export class ClusterIdentity {
     return this.#stored.votesAreAll && !this.#hasLostData;
   }
 
+  /**
+   * `votesOf` is the incarnation in which the votes were cast, and a data loss changes the
+   * incarnation.
+   */
   get #hasLostData(): boolean {
     return this.#stored.votesOf !== toHex(this.replica.incarnation);
   }

@@ -1,8 +1,8 @@
 // Wraps the connection to another member, and rejects calls until the two nodes have completed a
 // handshake:
 //
-// 1. On each new connection, the transport exchanges a *greeting*. It reports the peer's cluster id
-//    (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
+// 1. On each new connection, the transport exchanges a *greeting*. It reports the peer's cluster
+//    identity (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
 // 2. `#onConnected` starts the loop `#keepIntroducing`.
 // 3. `#introduce` sends an *introduction*: this node's state, and what it remembers of the peer.
 // 4. Once the peer responds that it is serving, `#servingIncarnation` is set and calls pass.
@@ -257,14 +257,19 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   /**
-   * Returns an error if both nodes know their cluster's id (it is not empty), and the ids differ.
+   * Returns an error if both nodes know their cluster identity (it is not empty), and the
+   * identities differ.
    */
   #onGreeted(clusterIdentity: string): KvError | undefined {
     this.#clusterIdentity = clusterIdentity;
     this.#isInSameCluster = false;
     this.#refusal = undefined;
-    const ownClusterId = this.ports.buildIntroduction().clusterIdentity ?? '';
-    if (ownClusterId === '' || clusterIdentity === '' || ownClusterId === clusterIdentity)
+    const ownClusterIdentity = this.ports.buildIntroduction().clusterIdentity ?? '';
+    if (
+      ownClusterIdentity === '' ||
+      clusterIdentity === '' ||
+      ownClusterIdentity === clusterIdentity
+    )
       return undefined;
     return new KvError('WRONG_CLUSTER', `this ${this.nodeId} belongs to another cluster`);
   }
@@ -328,7 +333,8 @@ export class IntroducedPeer extends ForwardingPeer {
       return this.refuse(response);
     }
     const { incarnation } = response;
-    // The affiliation is 'member', 'foreign' (of another cluster), or 'unsure'.
+    // The affiliation is 'member', 'foreign' (of another cluster), or 'unsure' (this node cannot
+    // tell yet). `remembers` is what the peer remembers of this node's progress.
     const affiliation = this.#classify({ ...response, remembers: response.remembers?.incarnation });
     if (affiliation === 'foreign') return this.refuse(this.#buildWrongClusterFailure());
     const tooOld = this.ports.checkFeatures(response);

@@ -24,8 +24,9 @@ export function assertMayFollow(current: MembershipState, next: MembershipState)
 
   for (const [partition, state] of next.places.entries()) {
     const previous = current.places[partition];
-    // A partition becomes a source of data only by being copied in full. That copy must begin and
-    // end under the same member list.
+    // In a *source* state, the node has all of the partition's data, and others may copy from it.
+    // In an *unfilled* state, it must still copy that data itself. It becomes a source only by
+    // finishing that copy, which must begin and end under the same member list.
     invariant(
       !isSource(state) || isSource(previous) || (isSameList && isUnfilled(previous)),
       'a partition would be served without having been filled',

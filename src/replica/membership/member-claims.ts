@@ -10,8 +10,9 @@
 // A node that started with an empty folder remembers nothing by which to tell two processes apart,
 // so it accepts only the incumbent.
 //
-// An *incarnation* is an id that a node changes whenever it loses data. The field `start` is a
-// random id of one process, and `starts` has the commit counters at which a folder was restarted.
+// An *incarnation* is an id that a node changes whenever it loses data. In a claim, `start` is a
+// random id of the claiming process, and `starts` has the commit counters at which a folder was
+// restarted.
 
 import { toHex } from '../../core/bytes.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
@@ -119,7 +120,8 @@ export class MemberClaims {
     if (isSelfNew()) return this.#refuseAsNotReached(nodeId);
     if (this.#isIncumbentImpostor(incumbent, claim)) return undefined;
     const clash = `${nodeId} is already serving at ${addressOf(nodeId)}`;
-    // Older releases, which send no address, refrain from serving only if they get LOCKED.
+    // An outdated copy gets STALE, and any other claimant LOCKED. But older releases, which send no
+    // address, refrain from serving only if they get LOCKED.
     return claim.address !== undefined && this.#hasOldFolder(claim)
       ? this.#refuseCopy(claim, clash)
       : refused('LOCKED', clash);
@@ -203,6 +205,7 @@ export class MemberClaims {
   }
 }
 
+/** Compares the process ids, or the incarnations if either side has sent no process id. */
 function isSameProcess(incumbent: PingResponse, claim: Introduction): boolean {
   return incumbent.start !== undefined && claim.start !== undefined
     ? incumbent.start === claim.start

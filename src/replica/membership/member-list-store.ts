@@ -1,6 +1,8 @@
 // Persists this node's membership state: the cluster's member list, the node's Paxos votes on the
 // next list, and its state for each partition. The states used here are 'held' (it serves the
-// partition), 'lacking' (it should, but has lost the data) and 'none'.
+// partition), 'lacking' (it should, but has lost the data) and 'none' (it is not a replica).
+// `isSource` is true for the states in which it has the data for others to copy, and `isUnfilled`
+// for those in which it must still copy the data itself.
 //
 // Each version of the list is chosen by Paxos. A proposer calls `vote` on the members, and nodes
 // then `learn` the chosen list. A node that has lost its data calls `recover` before it votes
@@ -199,7 +201,10 @@ export class MemberListStore {
     if (this.findLostStages(this.#stored).stages.size > 0) await this.#update((current) => current);
   }
 
-  /** Returns the stages that the replica loses when its state changes to `next`. */
+  /**
+   * Returns the stages that the replica must discard, without learning their outcome, when its
+   * state changes to `next`. Also returns those stages' partitions.
+   */
   findLostStages(next: StoredList): LostStages {
     const { list, places } = this.#stored;
     // A node that a rescue has excluded deletes nothing. Neither does a node that has not learned
@@ -211,8 +216,9 @@ export class MemberListStore {
         this.replica.servingState.state === 'refilling' ||
         places[partition] !== 'held' ||
         next.places[partition] !== 'held' ||
-        // The partition has moved, and only its old replicas can decide a stage. A membership
-        // change normally waits for that decision, but not for a node that was declared dead.
+        // `moved` changes with the partition's replicas. Only the old replicas can decide a stage.
+        // A membership change normally waits for that decision, but not for a node that was
+        // declared dead.
         list.moved[partition] !== next.list.moved[partition],
     );
   }
@@ -311,7 +317,8 @@ export class MemberListStore {
         servingState.state === 'refilling' ? changed : withoutPartitions(changed, lost.partitions);
       const isChanged = stored !== this.#stored;
       if (isChanged) assertMayFollow(this.#stored, stored);
-      // Until the node knows its cluster identity, the list may have come from a wrong address.
+      // Until the node knows its cluster identity, the list may have come from another cluster
+      // through a wrong address, so it is kept only in memory.
       const shouldWrite = clusterIdentity.id !== '';
       if (isChanged && shouldWrite) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
       // This callback runs once the batch is on disk.

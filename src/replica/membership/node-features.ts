@@ -113,8 +113,8 @@ export class NodeFeatures {
     this.#peerFeatures.set(nodeId, features.knows);
     const refusal = this.#checkSupported(features) ?? this.checkPeerFeatures(nodeId);
     if (refusal !== undefined) return refusal;
-    // Adopt features only from a node with the same cluster id. A node of another cluster, reached
-    // through a wrong address, must not finalize this cluster's upgrade.
+    // Adopt features only from a node with the same cluster identity. A node of another cluster,
+    // reached through a wrong address, must not finalize this cluster's upgrade.
     const { id } = this.replica.clusterIdentity;
     const isSameCluster = id !== '' && clusterIdentity === id;
     if (!isSameCluster) return undefined;

@@ -51,7 +51,8 @@ export class PeerClassifier {
       ) || isSameIncarnation(incarnation, rememberedOfOther);
     // Each node remembers a different folder under the other's name.
     if (!haveMet && remembers !== undefined && rememberedOfOther !== undefined) return 'foreign';
-    // The other node knows no identity yet, and nothing suggests that it is foreign.
+    // The other node knows no identity yet (whether or not this node does), and nothing suggests
+    // that it is foreign.
     if (ownIdentity !== '' || clusterIdentity === '') return 'member';
     // Only the other node knows an identity. Adopt it only if the two have met before.
     if (!haveMet) return 'unsure';

@@ -55,8 +55,9 @@ export class PlacementGate {
     if (use === 'horizon' && layout.isMoving(partition)) return MOVING;
     const state = states[partition];
     if (state === 'held' || use === 'fill') return undefined;
-    // A replica that has given the partition up still serves reads, so that the new replicas can
-    // copy its records. Coordinators send it no reads, because the new list does not include it.
+    // A replica that has given the partition up ('left') still serves reads, so that the new
+    // replicas can copy its records. Coordinators send it no reads, because the new list does not
+    // include it.
     if (state === 'left' && use === 'read') return undefined;
     return NOT_HELD;
   }
@@ -82,7 +83,8 @@ export class PlacementGate {
     version: number,
     use: PartitionUse,
   ): ReplicaFailure | undefined {
-    // Skip the loop while the cluster still has its first list, which every request matches.
+    // Skip the loop while the cluster still has its first list (version 1), which every request
+    // matches.
     if (version === 1 && !this.list.mayHaveChanged) return undefined;
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const refusal = hasPartition(partitions, partition) && this.check(partition, version, use);

@@ -33,6 +33,7 @@ export class DropTimes {
    */
   track(segment: number, record: Uint8Array): void {
     if (!isTombstone(record) && !hasExpiry(record)) return;
+    // The expiry time follows the header. The horizon must pass both it and the record's version.
     const expiresAtMs = hasExpiry(record) ? readWallMs(record, HEADER_BYTES) : 0;
     const wallMs = Math.max(readWallMs(record, VERSION_OFFSET), expiresAtMs);
     const times = this.#times;

@@ -32,6 +32,7 @@ export function saveTrees(batch: StoreBatch, trees: Trees, commitCounter: number
     addPartition(partitions, partition);
     batch.put(treeKey(partition), seal(treeKey(partition), saved));
   }
+  // `TREES_KEY` holds the commit counter and the set of saved partitions. `seal` adds the checksum.
   batch.put(TREES_KEY, seal(TREES_KEY, Buffer.concat([encodeUint48(commitCounter), partitions])));
 }
 

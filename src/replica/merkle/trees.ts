@@ -23,10 +23,16 @@ import { hasExpiry, isTombstone } from '../../core/records/record.js';
 import { MAX_WALL_MS } from '../../core/records/version.js';
 import { DropTimes } from './drop-times.js';
 
-/** The saved form starts with three 4-byte counts and the 6-byte earliest drop time. */
-const COUNTS_BYTES = 3 * 4 + 6;
-/** Each non-empty segment follows as its 2-byte number and its digest. */
-const SAVED_SEGMENT_BYTES = 2 + TREE_DIGEST_BYTES;
+// The saved form starts with three 4-byte counts and the earliest drop time, at these offsets.
+const RECORDS_AT = 0;
+const TOMBSTONES_AT = 4;
+const EXPIRING_AT = 8;
+const DROP_TIME_AT = 12;
+const DROP_TIME_BYTES = 6;
+const COUNTS_BYTES = DROP_TIME_AT + DROP_TIME_BYTES;
+const SEGMENT_NUMBER_BYTES = 2;
+/** Each non-empty segment follows as its number and its digest. */
+const SAVED_SEGMENT_BYTES = SEGMENT_NUMBER_BYTES + TREE_DIGEST_BYTES;
 
 /** How many records a partition has, by kind. */
 export interface PartitionCounts {
@@ -85,8 +91,8 @@ export class Recount {
 }
 
 /**
- * The trees describe what is on disk: after each sync, the writer of a record calls `replace`, and
- * nothing else changes them.
+ * The trees describe what is on disk: after each sync, the writer of a record calls `replace`.
+ * Otherwise, only a check against the disk corrects them (`setSegment` and recounts).
  *
  * After a crash, the trees start empty, and a background scan adds the records of a store snapshot
  * while commits continue. The order does not matter, because digests are combined by XOR: a commit
@@ -243,15 +249,19 @@ export class Trees {
     // A count may be negative: a record that was corrupt when it should have been counted is still
     // subtracted when it is replaced. That must not prevent a clean shutdown. The next periodic
     // check of the disk corrects the count.
-    saved.writeUInt32BE(Math.max(counts.records, 0), 0);
-    saved.writeUInt32BE(Math.max(counts.tombstones, 0), 4);
-    saved.writeUInt32BE(Math.max(counts.expiring, 0), 8);
-    saved.writeUIntBE(Math.min(counts.dropTimes.earliestMs, MAX_WALL_MS), 12, 6);
+    saved.writeUInt32BE(Math.max(counts.records, 0), RECORDS_AT);
+    saved.writeUInt32BE(Math.max(counts.tombstones, 0), TOMBSTONES_AT);
+    saved.writeUInt32BE(Math.max(counts.expiring, 0), EXPIRING_AT);
+    saved.writeUIntBE(
+      Math.min(counts.dropTimes.earliestMs, MAX_WALL_MS),
+      DROP_TIME_AT,
+      DROP_TIME_BYTES,
+    );
     let offset = COUNTS_BYTES;
     for (let segment = 0; segment < SEGMENTS; segment++) {
       if (tree.isSegmentEmpty(segment)) continue;
       saved.writeUInt16BE(segment, offset);
-      tree.writeSegment(segment, saved, offset + 2);
+      tree.writeSegment(segment, saved, offset + SEGMENT_NUMBER_BYTES);
       offset += SAVED_SEGMENT_BYTES;
     }
     return saved.subarray(0, offset);
@@ -260,14 +270,14 @@ export class Trees {
   /** Restores an empty partition from what {@link save} returned. */
   load(partition: number, saved: Buffer): void {
     const counts = this.#counts[partition] as Counts;
-    counts.records = saved.readUInt32BE(0);
-    counts.tombstones = saved.readUInt32BE(4);
-    counts.expiring = saved.readUInt32BE(8);
-    counts.dropTimes = new DropTimes(saved.readUIntBE(12, 6));
+    counts.records = saved.readUInt32BE(RECORDS_AT);
+    counts.tombstones = saved.readUInt32BE(TOMBSTONES_AT);
+    counts.expiring = saved.readUInt32BE(EXPIRING_AT);
+    counts.dropTimes = new DropTimes(saved.readUIntBE(DROP_TIME_AT, DROP_TIME_BYTES));
     const tree = new HashTree();
     this.#trees[partition] = tree;
     for (let offset = COUNTS_BYTES; offset < saved.length; offset += SAVED_SEGMENT_BYTES) {
-      tree.readSegment(saved.readUInt16BE(offset), saved, offset + 2);
+      tree.readSegment(saved.readUInt16BE(offset), saved, offset + SEGMENT_NUMBER_BYTES);
     }
   }
 }

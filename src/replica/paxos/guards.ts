@@ -62,9 +62,10 @@ export class Guards {
   }
 
   /**
-   * Invalidates all guards for these partitions that coordinators may have sent so far. Called when
-   * another replica recovers from data loss. If n1 has promised and then lost its disk, a guard
-   * that is still on its way to n2 would count a promise that no longer exists.
+   * Invalidates all guards for these partitions that coordinators may have sent so far. None of
+   * them can have seen a commit above the current `commitCounter`. This is called when another
+   * replica recovers from data loss. If n1 has promised and then lost its disk, a guard that is
+   * still on its way to n2 would count a promise that no longer exists.
    */
   expire(partitions: PartitionSet, commitCounter: number): void {
     for (const partition of listPartitions(partitions))
@@ -88,8 +89,8 @@ export class Guards {
     this.isAnyUnsynced ||= isMet;
     if (isMet) return undefined;
     // A rejection names the ballot that the coordinator must exceed. Prefer the ballot of a
-    // competing promise. Otherwise use the version of the newer record, which may be the call's
-    // own.
+    // competing promise. Otherwise build the rejection (`preempted`) from the version of the
+    // current record or the call's own, whichever is newer.
     const { record } = call;
     const newest = current !== undefined && compareRecords(current, record) > 0 ? current : record;
     return this.deps.promises.checkWrite(call, current) ?? preempted(copyOfVersion(newest));

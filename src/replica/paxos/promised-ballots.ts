@@ -50,7 +50,8 @@ interface Promised extends Chained<Promised>, TrackedPromise {
   ballot: Uint8Array;
   /**
    * Whether the next {@link PromisedBallots.collectUnsettled} reports the key. That method sets the
-   * flag on every promise, and a new ballot clears it.
+   * flag on every promise, and a new ballot clears it. A promise is thus reported if it stays
+   * unchanged from one call to the next.
    */
   seemsAbandoned: boolean;
   /** Whether the record on disk may have been copied in despite the promise: see `markInDoubt`. */
@@ -160,6 +161,7 @@ export class PromisedBallots {
   markInDoubt(key: Uint8Array, keyHash: KeyHash): void {
     const promised = this.#find(key, keyHash);
     if (promised === undefined) return;
+    // Only a new round ends the doubt, so have `collectUnsettled` report the key at once.
     promised.seemsAbandoned = true;
     if (promised.isInDoubt) return;
     promised.isInDoubt = true;
@@ -190,7 +192,8 @@ export class PromisedBallots {
     if (hasIntent(current) && isPlainRecord(record)) return preempted(copyOfVersion(record));
     if (!leaseRefuses(current, record)) return undefined;
     const lastLeasedBallot = encodeLastLeasedBallot(current);
-    // A copy is not retried as a Paxos round. Remember its key for `collectUnsettled`.
+    // Unlike a rejected write, a rejected copy is not retried as a Paxos round. So remember its
+    // key, for which `collectUnsettled` then requests a round.
     if (call.source === 'copy' && this.#refusedCopies.size < MAX_REFUSED_COPIES) {
       const key = Uint8Array.from(call.key);
       this.#refusedCopies.set(toLatin1(key), { key, above: lastLeasedBallot });

@@ -16,8 +16,8 @@ export interface TrailingAccept extends Chained<TrailingAccept> {
  *
  * The client may then get its response before this replica has the record. An immediate read would
  * need a repair or a Paxos round, or at LOCAL_QUORUM would miss the write. The read therefore waits
- * for the accept, which takes one disk sync: at the coordinator if the replica is remote, and
- * otherwise in the replica (../reads/read-gate.ts). It stops waiting if the accept is overdue.
+ * for the accept, which takes one disk sync, unless the accept becomes overdue. A read of a remote
+ * replica waits at the coordinator, and a read of the local replica waits in ../reads/read-gate.ts.
  */
 export class TrailingAccepts {
   /**

@@ -69,8 +69,9 @@ export class CachedPageReader {
       if (stop === 'full') return stop;
       position = stop;
       if (position === end) continue;
-      // The record is neither in memory nor among the last point reads. Many point reads make
-      // LevelDB compact its files, which is too high a price for values that are read only once.
+      // The record at `position` is neither in memory nor among the last point reads. Many point
+      // reads make LevelDB compact its files, which is too high a price for values that are read
+      // only once. So such values are left to the iterator.
       const keyHash = hashKey(keys[position] as Uint8Array, this.knownRecords.keyGroups);
       if (!isRepeated && page.needsValue(keyHash)) return 'missing';
       pointReads = await this.#readMissing(page, keys, position, isRepeated);
@@ -110,7 +111,8 @@ export class CachedPageReader {
       const header = this.#headers[i] as Uint8Array;
       const cached = size === undefined ? undefined : this.#findInMemory(page, keyHash, header);
       if (cached !== undefined) {
-        // The page must copy from memory that will be reused. A header does not show the size.
+        // `cached` is a view of memory that will be reused, so the page must copy it. `size` is
+        // passed because `cached` may be only a header.
         const isView = true;
         if (!page.add(key, keyHash, cached, isView, size)) return 'full';
         continue;
@@ -152,6 +154,7 @@ export class CachedPageReader {
       if (!page.isRequested(keyHash)) continue;
       const isIndexed = knownRecords.copyHeader(key, keyHash, header) !== undefined;
       if (isIndexed && this.#findInMemory(page, keyHash, header) !== undefined) continue;
+      // Leave a record that is too large for the record cache to the iterator.
       if (knownRecords.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
       missingPositions.push(position);
     }

@@ -34,6 +34,7 @@ export class KeyCursor {
       lt: range.lt,
       reverse,
       values: false,
+      // Without a snapshot, the cursor is cheaper, and may also see later commits.
       snapshot: false,
     });
     this.#direction = reverse ? -1 : 1;

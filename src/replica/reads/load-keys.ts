@@ -14,7 +14,10 @@ import { MAX_READ_BYTES } from './page-filler.js';
 const FIRST_READ_KEYS = 32;
 /** Each further read multiplies the total number of keys by this. */
 const GROWTH_FACTOR = 4;
-/** A load stops when it reaches either of these limits. */
+/**
+ * A load stops at this many keys or bytes of keys, or when the keys' records reach
+ * `MAX_READ_BYTES`.
+ */
 const MAX_KEYS = 1_024;
 const MAX_BLOCK_BYTES = 64 * 1024;
 /**

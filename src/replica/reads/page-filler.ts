@@ -8,7 +8,8 @@
 // - Otherwise its extended header. The in-memory key index has only headers, without the extension.
 // - Nothing, with `request.asDigest`. The page then holds one digest of all its records.
 //
-// The page omits the records that their partition's horizon hides.
+// The page omits the records that their partition's horizon *hides*: tombstones and expired values
+// that the horizon has passed.
 
 import { Buffer } from 'node:buffer';
 import type { KeyHash } from '../../core/cluster/key-groups.js';
@@ -135,7 +136,8 @@ export class PageFiller {
    * only if {@link needsValue} is false.
    */
   acceptsHeader(keyHash: KeyHash, header: Uint8Array): boolean {
-    // A header is a complete extended header if the record has neither of the optional fields.
+    // A header is a complete extended header if the record has neither an expiry time nor a
+    // separate version for users.
     if (this.#digest === undefined) return isExtendedHeader(header);
     // A digest needs only the header, unless the record has an expiry and is at or below the
     // horizon. Whether it is hidden then depends on the expiry time, which the header lacks.

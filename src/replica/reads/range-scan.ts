@@ -1,10 +1,16 @@
 // Serves range scans on a replica, one page per call. It tries the cheapest source first, and each
-// source continues where the previous one stopped.
+// source continues where the previous one stopped:
+//
+// 1. `#fromSortedKeys`: keys from the sorted key cache, which holds them in *blocks*, and headers
+//    or records from memory.
+// 2. `#fromStoreKeys`: keys from LevelDB, and headers from memory. Only for pages without values.
+// 3. `#fromStoreRecords`: whole records from LevelDB.
 //
 // A page is *repeated* if a recent page began at the same key, as when a client polls a range.
 // Repeated pages get more caching.
 //
-// Loading keys into the cache costs more than a short page, so it waits for a range's second scan.
+// Loading a block of keys into the cache costs more than reading a short page. So a range's keys
+// are loaded only when it is scanned for the second time.
 
 import { KvError } from '../../core/errors.js';
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
@@ -50,7 +56,11 @@ const SHORT_PAGE_RECORDS = 256;
 
 type FoundRecord = [key: Uint8Array, keyHash: KeyHash, record: Uint8Array];
 
-/** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
+/**
+ * Why a page has ended: it is full, the range has no more keys, or the deadline has passed. A
+ * source that cannot finish the page returns 'no keys' instead if it lacks the next keys, and 'no
+ * records' if it has the keys but cannot supply their records.
+ */
 type PageEnd = 'full' | 'end' | 'timed out';
 
 /**
@@ -97,8 +107,8 @@ export class RangeScans {
   ): Promise<ScanResponse> {
     const page = await this.knownRecords.snapshots?.page(snapshotMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
-      // Only a live record can be repaired, and it may be intact by now. So read the same page from
-      // the live data, and mark the keys that are corrupt there.
+      // Only a key's live record can be repaired, not the snapshot's, and the live one may be
+      // intact. So read the same page from the live data, and mark the keys that are corrupt there.
       const livePage = await this.#readPage(request, deadlineMs);
       if (livePage.kind === 'page')
         for (const key of livePage.corrupt)
@@ -132,8 +142,8 @@ export class RangeScans {
     const { sortedKeys } = this.knownRecords;
     const startHash = hash32(request.reverse ? request.lt : request.gte);
     const isRepeated = this.#recentStarts.testAndAdd(startHash);
-    // A range often starts exactly at its first key. Inverting the start's hash keeps the two
-    // positions apart, or a first scan would count as its own second scan.
+    // A range often starts exactly at its first key. The start's hash is inverted so that it
+    // differs from that key's hash. Otherwise a first scan would count as its own second scan.
     const isNewStart =
       !isRepeated &&
       !sortedKeys.startsInBlock(request) &&
@@ -147,10 +157,11 @@ export class RangeScans {
     // positions.
     if (end === 'timed out' || firstKey === undefined || keys.length > SHORT_PAGE_RECORDS)
       return end;
-    const [wasScanned] = keys.map((key) => this.#scannedPositions.testAndAdd(hash32(key)));
+    // Remember all keys of the page. If its first key was known already, this is a second scan.
+    const [wasFirstKeyScanned] = keys.map((key) => this.#scannedPositions.testAndAdd(hash32(key)));
     // The range's start may lie outside a block although its first key is cached, as in every
     // reverse scan from the current time. A load would then add no key.
-    if (wasScanned === true && !sortedKeys.hasBlockFor(firstKey))
+    if (wasFirstKeyScanned === true && !sortedKeys.hasBlockFor(firstKey))
       await loadKeys(this.store, this.knownRecords, request, keys.length);
     return end;
   }
@@ -166,12 +177,12 @@ export class RangeScans {
       if (end === 'no keys') return this.#fromAnySource(page, isRepeated, deadlineMs);
       if (end !== 'no records') return end;
     }
-    return this.#fromStoreRecords(page, page.hasValues ? SHORT_PAGE_RECORDS : 0, deadlineMs);
+    const maxCached = page.hasValues ? SHORT_PAGE_RECORDS : 0;
+    return this.#fromStoreRecords(page, maxCached, deadlineMs);
   }
 
   /**
-   * Fills the page from each source in turn. A source returns 'no keys' if it lacks the next keys,
-   * and 'no records' if it has the keys but cannot supply their records.
+   * Fills the page from each source in turn.
    */
   async #fromAnySource(
     page: PageFiller,
@@ -181,7 +192,12 @@ export class RangeScans {
     const end = await this.#fromSortedKeys(page, isRepeated, deadlineMs);
     if (end !== 'no keys' && end !== 'no records') return end;
     if (end === 'no keys' && !page.hasValues && this.#hasAllHeaders) {
-      const keysResult = await this.#fromStoreKeys(page, isRepeated, Infinity, deadlineMs);
+      const keysResult = await this.#fromStoreKeys(
+        page,
+        isRepeated,
+        /* maxKeys */ Infinity,
+        deadlineMs,
+      );
       if (keysResult !== 'no keys' && keysResult !== 'no records') return keysResult;
     }
     // Decide how many records to cache. The default is none: if the range's keys did not fit in

@@ -1,8 +1,9 @@
 // Serves a replica's single-key reads. A read requests either the whole record or only its header
 // (digest, flags and version).
 //
-// A response also carries the partition's tombstone GC horizon. The records that it hides are
-// reported as absent. An empty horizon means that the partition has none.
+// A response also carries the partition's tombstone GC horizon. It *hides* the tombstones and
+// expired values that it has passed, which are reported as absent. An empty horizon means that the
+// partition has none.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { copyBytes, copyToBuffer } from '../../core/bytes.js';
@@ -134,9 +135,9 @@ export class ReadBatching {
 
   /**
    * Reads the group's keys. A response must carry the record and its partition's committed
-   * tombstone GC horizon as of the same instant. If a horizon was committed during the read, that
-   * partition's keys are therefore read again, all at once, because a round of tombstone GC commits
-   * the horizons of all partitions.
+   * tombstone GC horizon as of the same instant. So if a partition's horizon was committed during
+   * the read, its keys are read again. One store read covers all affected partitions, because
+   * tombstone GC commits many horizons in a row.
    */
   async #lookUp(group: readonly QueuedRead[]): Promise<Lookup[]> {
     const storeKeys = group.map(({ key }) => recordKey(key));

@@ -30,8 +30,9 @@ interface EarlierWrites {
  * that arrived before the read count, so a busy key cannot starve it. Each method returns undefined
  * if there is nothing to wait for.
  *
- * A read that needs a majority waits until a stage is decided, and then takes the committed record
- * from the stage, without waiting for the disk. All other waits have a short time limit.
+ * A read that needs a majority (`isBelowMajority` is not set) waits until a stage is decided, and
+ * then takes the committed record from the stage, without waiting for the disk. All other waits
+ * have a short time limit.
  */
 export class ReadGate {
   constructor(
@@ -46,6 +47,8 @@ export class ReadGate {
    * Resolves to undefined if the stored record is enough.
    */
   beforeRead(call: ReadCall): Promise<StagedKey | ReplicaFailure | undefined> | undefined {
+    // `staged` is the key's write in a stage on disk. A *void* stage will never turn into records:
+    // its transaction has aborted, or this replica has withdrawn its vote.
     const staged = this.stages.findSynced(call);
     if (staged === undefined || staged.stage.isVoid) {
       const accept = this.accepts.find(call.keyHash);
@@ -101,7 +104,8 @@ export class ReadGate {
 /**
  * Whether the read may take a record from a stage that is committed, but not released yet. A
  * restart forgets that the stage has committed, so a later read of less than a majority could
- * return the older record again. Such reads take the record only if they tolerate that.
+ * return the older record again. Such reads take the record only if the caller tolerates that
+ * (`mayGoBack`).
  */
 function mayReadUnreleased({ isBelowMajority, mayGoBack }: ReadStrength): boolean {
   return isBelowMajority !== true || mayGoBack === true;

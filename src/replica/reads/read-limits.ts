@@ -4,8 +4,10 @@ import type { KeyIndex } from '../cache/key-index.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
 
 /**
- * Derives the store's read limits from the record sizes in the key index. `getIndex` returns
- * undefined while the store opens, because the index does not exist yet.
+ * Derives two limits for the store from the record sizes in the key index: how many reads may run
+ * at once (`maxReads`), and whether a read's records are small enough to be put in LevelDB's block
+ * cache (`fitsCache`). That cache is split into shards, and a record must fit in one shard.
+ * `getIndex` returns undefined while the store opens, because the index does not exist yet.
  */
 export function createReadLimits(
   plan: MemoryPlan,
@@ -17,6 +19,7 @@ export function createReadLimits(
     fitsCache(keys) {
       const index = getIndex();
       if (index === undefined || index.maxEntryBytes <= shardBytes) return true;
+      // Some record is too large, so a record of unknown size counts as too large as well.
       return keys.every(
         (key) => !isRecordKey(key) || (index.recordSize(userKeyOf(key)) ?? Infinity) <= shardBytes,
       );

@@ -27,8 +27,9 @@ interface QueuedPage {
  * are rejected at once, before any work is done for them.
  */
 export class ScanQueue {
-  // These are not Sets. A Set replaces its table as entries come and go, and a discarded table in
-  // the old generation keeps all later ones alive, with their pages, until a full collection.
+  // These are not Sets. V8 replaces a Set's hash table as entries come and go, and each old table
+  // points to its successor. An old table in the garbage collector's old generation would keep all
+  // later tables alive, with their pages, until a full collection.
   readonly #waiting: QueuedPage[] = [];
   readonly #inFlight: Promise<unknown>[] = [];
   #waitingCost = 0;
@@ -53,6 +54,7 @@ export class ScanQueue {
   run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanResponse> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
     if (this.#hasRoom && this.#waiting.length === 0) return this.#startPage(work);
+    // The queue is limited by cost, in records: a page's limit, plus a fixed overhead per page.
     const cost = limit + PAGE_COST;
     if (this.#waitingCost + cost > SCAN_QUEUE_COST) return OVERLOADED;
     this.#waitingCost += cost;

@@ -1,5 +1,6 @@
-// The state of one sweep (sweep.ts). It recomputes the segments' digests and the record counts, and
-// compares the digests with the in-memory tree.
+// The state of one sweep of a partition (sweep.ts). The sweep reads the partition's records,
+// recomputes the segments' digests and the record counts, and compares the digests with the
+// in-memory tree.
 
 import { HashTree } from '../../core/hash-tree.js';
 import { isTombstone } from '../../core/records/record.js';
@@ -41,6 +42,7 @@ export class PartitionSweep {
   constructor(
     readonly partition: number,
     private readonly trees: Trees,
+    /** Selects the records that the sweep's caller removes from the disk. */
     private readonly shouldDrop: (record: Uint8Array) => boolean,
   ) {
     this.#recount = trees.startRecount(partition);

@@ -45,8 +45,9 @@ export class PromiseTransfer {
     this.#promises = replica.promises;
     replica.registerHandler('promises', async (request) => {
       const { partitions } = request;
-      // Expiring the guards also rejects the stages that are still on their way. A rebuild copies
-      // only records, so the stages that are already stored must be released first.
+      // A rebuild copies only records, not stages. So wait until the stored stages have been
+      // released. Stages that are still on their way carry guards, and `#expireGuards` rejects
+      // them.
       const failure =
         (await this.#expireGuards(partitions)) ??
         (await replica.stages.whenReleased((stage) => stage.hasKeyIn(partitions)));
