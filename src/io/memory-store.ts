@@ -19,6 +19,7 @@ import {
 export function createMemoryStoreOpener(): StoreOpener {
   let entries = new SortedEntries();
   let open = false;
+  // True from `setAside`, which empties the store, until `acceptDamage` acknowledges that loss.
   let isDamaged = false;
   return {
     async open() {
@@ -36,6 +37,7 @@ export function createMemoryStoreOpener(): StoreOpener {
     async setAside() {
       entries = new SortedEntries();
       isDamaged = true;
+      // The result names where the old data was moved, but this store discards it.
       return 'nowhere';
     },
     salvage: async () => {},

@@ -55,6 +55,7 @@ export async function readResources(dataFolder: string) {
  * all limits, including soft ones such as a container's reservation.
  */
 export function memoryLimitBytes(): number {
+  // The limits of the process's cgroup. Above `highBytes`, Linux only throttles the process.
   const { hardBytes, highBytes } = readOwnGroupLimits();
   return Math.min(hardBytes, highBytes, process.constrainedMemory() || Infinity, totalmem());
 }

@@ -6,23 +6,26 @@ import type { Log } from './ports/log.js';
 import { readProcFile } from './resources.js';
 
 const DEFAULT_THREADS = 4;
-/** Earlier releases of Node.js create the pool while they load a program's first module. */
+/**
+ * Releases of Node.js before this one create the pool while they load a program's first module, so
+ * the program cannot size the pool.
+ */
 const FIRST_LAZY_NODE_JS_VERSION = '24.16';
 
 /**
- * Returns how many of the `wanted` threads the pool has, and logs if UV_THREADPOOL_SIZE came too
- * late. Only Linux lists a process's threads. Elsewhere, this trusts the variable.
+ * Returns how many of the `wanted` threads the pool has, and logs if UV_THREADPOOL_SIZE was set too
+ * late to take effect. Only Linux lists a process's threads. Elsewhere, this trusts the variable.
  */
 export async function checkThreadPool(wanted: number, log: Log): Promise<number> {
   const requested = parsePoolSize(process.env['UV_THREADPOOL_SIZE']);
   const threads = await countThreads(requested);
   if (threads < Math.min(requested, wanted)) {
-    const isUsual =
+    const isCausedByNodeJs =
       process.versions.node.localeCompare(FIRST_LAZY_NODE_JS_VERSION, 'en', { numeric: true }) < 0;
-    const cause = isUsual
+    const cause = isCausedByNodeJs
       ? `Node.js ${process.versions.node}`
       : 'code that ran first, such as pm2 or a tracing agent,';
-    log[isUsual ? 'info' : 'warn'](
+    log[isCausedByNodeJs ? 'info' : 'warn'](
       { event: 'node.few-threads', threads, wanted },
       `the node has ${threads} ${threads === 1 ? 'thread' : 'threads'} for its disk instead of ${wanted}, because ${cause} had already created the thread pool. It runs fewer reads at once, which slows a large store. Start it with UV_THREADPOOL_SIZE=${wanted} in its environment`,
     );

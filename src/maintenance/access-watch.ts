@@ -42,7 +42,7 @@ export interface AccessWatchOptions extends Pick<SystemPorts, 'timers' | 'log'> 
   readonly revocations: Revocations;
 }
 
-/** Creates a node's access watch, starting from the rules that are saved in its data folder. */
+/** Creates a node's `AccessWatch`, starting from the rules that are saved in its data folder. */
 export async function openAccessWatch(
   replica: LocalReplica,
   revocations: Revocations,
@@ -105,6 +105,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   version = '';
   /** The incarnation in which the record was last read successfully. */
   #readInIncarnation: Uint8Array | undefined;
+  /** Starts as true, so that the first read comes after the short interval. */
   #lastReadFailed = true;
   /** The last version that was found invalid, so that it is logged only once. */
   #invalidVersion = '';

@@ -25,8 +25,9 @@ import type { Pacer } from './pace.js';
 
 const MIN_WINDOW = 16;
 /**
- * The limit on concurrent reads. The byte limits are not enough, because a record's size is unknown
- * until it is read. More reads from a remote peer are allowed while all records have been small.
+ * The limit on concurrent reads. The byte limits below are not enough, because a record's size is
+ * unknown until it is read. Reads from a remote peer may exceed this limit while all records have
+ * been small.
  */
 const MAX_CONCURRENT_READS = 128;
 /**
@@ -205,7 +206,8 @@ export class CopyFlow<T> {
   #mayStartCopy(): boolean {
     if (this.#isStopped || this.#isPaused || this.#localReadsInFlight >= MAX_CONCURRENT_READS)
       return false;
-    // How many reads would fit in the byte limit if each returned the largest record so far.
+    // How many reads would fit in the byte limit if each returned the largest record so far. It is
+    // Infinity before the first record.
     const readsThatFit = MAX_DISTANT_BYTES / this.#largestRecordBytes;
     if (this.#readsInFlight >= Math.max(MAX_CONCURRENT_READS, readsThatFit)) return false;
     const { pace, busyWindow } = this.options;
@@ -263,14 +265,14 @@ export class RecordCopy<T> implements ReadCall, ApplyCall {
   }
 
   read(): void {
-    this.request.from.read(this, 0, 'record');
+    this.request.from.read(this, /* slot */ 0, 'record');
   }
 
   send(record: Uint8Array, horizon: Uint8Array, nowMs: number): void {
     this.record = record;
     this.horizon = horizon;
     this.deadlineMs = nowMs + TIMEOUT_MS;
-    this.request.to.apply(this, 0);
+    this.request.to.apply(this, /* slot */ 0);
   }
 
   onRead(_slot: number, response: ReadResponse): void {

@@ -23,7 +23,7 @@ const NEW_CLUSTER_TIMEOUT_MS = 5_000;
 const RETRY_PAUSE_MS = 250;
 /**
  * How long a new cluster waits for members that have never started, before it finalizes without
- * them. Also how long the other members wait for the first member to finalize.
+ * them. Also how long the other members leave finalizing to the first member in the list.
  */
 const MISSING_MEMBER_WAIT_MS = 5_000;
 
@@ -74,6 +74,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     features: filterFormatFeatures(this.options.replica.features.knows),
     ...UPGRADE_ADVICE,
   };
+  /** Whether `run`, the automatic finalization of a new cluster, has ended. */
   #hasEnded = false;
   /** Why the last attempt to finalize a new cluster has failed. */
   #lastFailure: string | undefined;
@@ -130,6 +131,7 @@ export class Finalizer extends Task<FinalizerOptions> {
   whyNotReady(): string | undefined {
     if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
     const missing = this.#missingIds();
+    // A member's features are known from its first connection on.
     const neverSeen = missing.filter(
       (id) => !this.options.replica.features.featuresSupportedBy(id),
     );
@@ -149,11 +151,13 @@ export class Finalizer extends Task<FinalizerOptions> {
     return `${advised}, or continue without them: \`kvctl cluster finalize --dead ${missing.join()}\``;
   }
 
+  /** Whether this node has only ever run this release, and has features that are not final yet. */
   #isNewAndPending(): boolean {
     const { features } = this.options.replica;
     return features.isNew && listPendingFeatures(features.report).length > 0;
   }
 
+  /** The members that are not connected and serving, possibly including this node. */
   #missingIds(): string[] {
     const { replica, others } = this.options;
     return [replica, ...others()].filter(({ connected }) => !connected).map(({ nodeId }) => nodeId);
@@ -210,6 +214,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     }
   }
 
+  /** Returns all members but the `dead`. Throws if finalization may not leave those out. */
   #selectMembersExcept(dead: readonly string[]): Peer[] {
     const { replica, others, placement } = this.options;
     for (const id of dead) {

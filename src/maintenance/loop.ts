@@ -152,7 +152,10 @@ export async function forEachConcurrently<T>(
   await Promise.all(Array.from({ length: Math.min(concurrency, items.length) }, work));
 }
 
-/** Varies an interval by up to a tenth, so that nodes do not act at the same time. */
+/**
+ * Varies an interval by up to a tenth in either direction, so that nodes do not act at the same
+ * time.
+ */
 export function addJitter(intervalMs: number, random: Random): number {
   return intervalMs * (1 + 0.1 * (2 * random.fraction() - 1));
 }

@@ -104,7 +104,8 @@ export class Maintenance implements BackgroundComponent {
       new SettleRounds(shared),
       // Reads the stored records to detect corruption.
       new Scrub({ ...shared, everyMs: timing.scrubMs }),
-      // Compacts the store to free the space of deleted records.
+      // Compacts the store to free the space of deleted records. It checks twice per interval of
+      // tombstone GC.
       new SpaceReclaimer({ ...shared, everyMs: timing.horizonEveryMs / 2 }),
     ];
   }

@@ -19,11 +19,12 @@ export interface NodeSettings {
   /** The initial member list, which is the same on every node. */
   readonly members: readonly Member[];
   readonly replication: number;
-  /** Whether a new cluster has key groups. `clusterId` overrules it. Default: false. */
+  /** Whether a new cluster has key groups. It is ignored if `clusterId` is set. Default: false. */
   readonly keyGroups?: boolean;
   /**
-   * The cluster's id. It is set if this node is joining, or if the membership has changed since the
-   * first start. `members` is then only a list of nodes to contact.
+   * The cluster's id, a fingerprint of its initial configuration. It is set if this node is
+   * joining, or if the membership has changed since the first start. `members` is then only a list
+   * of nodes to contact.
    */
   readonly clusterId?: string | undefined;
   /** Where others reach this node. Default: as the member list says. */

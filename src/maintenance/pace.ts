@@ -19,6 +19,7 @@ export class Pacer {
   /** The time worked since the last pause, counted up to `#countedAtMs`. */
   #workedMs = 0;
   #countedAtMs: number;
+  /** The current pause, which all callers share. */
   #pause: Promise<void> | undefined;
 
   /**
@@ -60,9 +61,9 @@ export class Pacer {
     this.recordRoundTrip(Math.min(this.clock.monotonicMs() - sentAtMs, pingMs));
   }
 
-  recordRoundTrip(pingMs: number | undefined): void {
-    if (pingMs !== undefined)
-      this.#fastestResponseMs = Math.min(this.#fastestResponseMs ?? Infinity, pingMs);
+  recordRoundTrip(roundTripMs: number | undefined): void {
+    if (roundTripMs !== undefined)
+      this.#fastestResponseMs = Math.min(this.#fastestResponseMs ?? Infinity, roundTripMs);
   }
 
   resetRoundTrip(): void {

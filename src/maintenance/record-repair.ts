@@ -24,7 +24,7 @@ import type { GivenUpRecord } from '../io/observations.js';
 
 /** Errors after which a replica may well respond to the next attempt. */
 const TRANSIENT_ERRORS = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
-/** Further keys wait for the next batch. */
+/** The most keys that one run tries to repair. */
 const KEYS_PER_BATCH = 256;
 const MAX_LOGGED_KEYS = 10;
 
@@ -49,7 +49,10 @@ export interface RecordRepairOptions extends OmitDeps<
 
 /** Whether a repair may lose an acknowledged write. */
 type LossPolicy = 'refuse' | 'accept';
-/** What became of a damaged record. Undefined if it is still damaged. */
+/**
+ * What became of a damaged record: another record replaced it ('copied'), it was deleted
+ * ('removed'), or it turned out not to be damaged ('intact'). Undefined if it is still damaged.
+ */
 type Result = 'copied' | 'removed' | 'intact' | undefined;
 
 /**
@@ -111,7 +114,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
 
     let repaired = 0;
     for (const key of keys) {
-      if (await this.#repairKey(key, 'refuse', signal)) repaired += 1;
+      if (await this.#repairKey(key, /* loss */ 'refuse', signal)) repaired += 1;
       // A repaired key leaves `corruptKeys`, so the index advances only past those that remain.
       else this.#nextIndex += 1;
     }
@@ -138,7 +141,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
       );
     for (const damaged of replica.corruptKeys) {
       signal.throwIfAborted();
-      const result = await this.#repairKey(damaged, 'accept', signal);
+      const result = await this.#repairKey(damaged, /* loss */ 'accept', signal);
       if (result === undefined || result === 'intact') continue;
       const copied = result === 'copied';
       // Log the key, because the operator's connection may be gone, and nothing else remembers it.
@@ -216,13 +219,15 @@ async function repairRecord(
   const { layout, states } = replica.memberList;
   const partition = partitionOf(keyHash);
   const { nodeId: self } = replica;
+  // The group's `others` are the partition's other replicas.
   const group = buildReplicaGroups(options.placement(), self).find(({ partitions }) =>
     hasPartition(partitions, partition),
   );
   // A partition is moving while a membership change gives it other replicas.
   const isMoving = layout.isMoving(partition);
   const others = isMoving ? listSources(layout, partition, self) : (group?.others ?? []);
-  // A partition whose data this node does not have needs no repair.
+  // Without other replicas, only accepting the loss can help. And a partition whose data this node
+  // does not have (`isSource`) needs no repair.
   if ((loss === 'refuse' && others.length === 0) || !isSource(states[partition])) return undefined;
 
   const queries = others.flatMap((id) => {
@@ -230,6 +235,7 @@ async function repairRecord(
     return peer?.connected === true ? [fetchKeyState(peer, key, keyHash, options)] : [];
   });
   const responses = await untilAborted(Promise.all(queries), signal);
+  // 'heard' means that the replica returned its record, if any, and its promise.
   const successes = responses.filter((one) => one.kind === 'heard');
   const ids = new Set(successes.map(({ nodeId }) => nodeId));
   // Rule 1: enough of the other replicas must have responded.
@@ -275,6 +281,7 @@ async function repairRecord(
   return record === undefined ? 'removed' : 'copied';
 }
 
+/** Whether the record's version is below the ballot. An absent record is below every ballot. */
 function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {
   return (
     record === undefined || compareBytesAt(record, VERSION_OFFSET, ballot, 0, VERSION_BYTES) < 0

@@ -47,7 +47,8 @@ export async function fetchKeyState(
   const placementVersion = placement().version;
   let response = await readFromPeer(peer, 'record', { key, keyHash, deadlineMs, placementVersion });
   if (isReplicaFailure(response) && response.promised !== undefined) {
-    // The record is in doubt, so it must be read with a scan.
+    // A refusal that names a promised ballot means that the record is in doubt. Only a scan returns
+    // it.
     promised = Uint8Array.from(response.promised);
     response = await readStoredRecord(peer, key, keyHash, placement().version, deadlineMs);
   }

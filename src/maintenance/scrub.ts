@@ -15,8 +15,8 @@ export interface ScrubOptions extends PickDeps<'replica' | 'timers' | 'random' |
  * whose own metadata no record checksum covers.
  *
  * It starts at a random partition, since a node that restarts often would otherwise never reach the
- * last one. It skips a replica that is being rebuilt, whose index may lack entries until the
- * rebuild completes it.
+ * last one. It reads no records while the replica is being rebuilt, because the replica's key index
+ * may lack entries meanwhile.
  */
 export class Scrub extends Loop<ScrubOptions> {
   protected readonly name = 'the scrub';
@@ -41,6 +41,8 @@ export class Scrub extends Loop<ScrubOptions> {
     this.#nextPartition = (partition + 1) % PARTITIONS;
     try {
       const sweepResult = await sweeper.sweep(partition, { isThrottled: true, signal });
+      // The result is undefined if the trees are not ready. `differing` counts the segments whose
+      // digest differs from the disk.
       if (sweepResult === undefined || sweepResult.differing === 0) return;
       const message = 'the hash trees differ from the disk and will be rebuilt';
       log.error({ event: 'trees.differ', partition, ...sweepResult }, message);

@@ -20,12 +20,15 @@ const MAX_PROMISES_PER_CHECK = 64;
  */
 const MAX_OPEN_RECORDS_PER_CHECK = 512;
 const TIMEOUT_MS = 2_000;
+const MIB = 2 ** 20;
 /**
  * Settling an open record sends its value over the network, so large ones take longer, and another
- * replica may still be settling them. The check interval, the minimum age and the timeout therefore
- * grow by `EXTRA_MS_PER_MIB` for each MiB of open records, up to `MAX_EXTRA_MS`.
+ * replica may still be settling them. The check interval, the age at which a record counts as
+ * abandoned, and the timeout therefore grow by `EXTRA_MS_PER_MIB` for each MiB of open records, up
+ * to `MAX_EXTRA_MS`.
  */
-const [EXTRA_MS_PER_MIB, MAX_EXTRA_MS] = [500, 16_000];
+const EXTRA_MS_PER_MIB = 500;
+const MAX_EXTRA_MS = 16_000;
 
 export interface SettleRoundsOptions extends PickDeps<
   'replica' | 'settle' | 'clock' | 'timers' | 'random' | 'log'
@@ -48,6 +51,7 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
   #lastCheckAtMs = -Infinity;
 
   protected pauseMs(): number {
+    // Between 0.75 and 1.25 times the interval.
     return CHECK_INTERVAL_MS * (0.75 + this.options.random.fraction() / 2);
   }
 
@@ -55,10 +59,7 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
     const { replica, settle, findCommittingKeys, clock } = this.options;
     // For the local replica, `connected` means that it is serving.
     if (!replica.connected) return;
-    const extraMs = Math.min(
-      (EXTRA_MS_PER_MIB * replica.openRecords.bytes) / 2 ** 20,
-      MAX_EXTRA_MS,
-    );
+    const extraMs = Math.min((EXTRA_MS_PER_MIB * replica.openRecords.bytes) / MIB, MAX_EXTRA_MS);
     if (clock.monotonicMs() < this.#lastCheckAtMs + extraMs) return;
     this.#lastCheckAtMs = clock.monotonicMs();
     // The keys whose promise is unchanged since the last check, or has blocked a copied record.
@@ -82,7 +83,8 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
       return !committingKeyHashes.has(hash32(key)) && replica.memberList.serves(partition);
     });
     const deadlineMs = clock.monotonicMs() + timeoutMs;
-    // `settle` runs a no-op Paxos round on the key, at a ballot higher than `above`.
+    // `settle` runs a no-op Paxos round on the key, at a ballot higher than `above`. This replica
+    // would refuse a lower ballot.
     const rounds = keys.map(({ key, above }) => settle(key, above, deadlineMs));
     await untilAborted(Promise.all(rounds), signal);
   }

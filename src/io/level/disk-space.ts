@@ -31,6 +31,8 @@ const MIN_HEADROOM_BYTES = 2 * MIB;
  * files.
  */
 const OPEN_OVERHEAD_BYTES = MIB / 4;
+/** Before a compaction on a full disk, the ballast shrinks to this size. */
+const SHRUNK_BALLAST_BYTES = 2 * OPEN_OVERHEAD_BYTES;
 /** A table is larger than its log: it adds an index, a filter, and a sequence number per entry. */
 const TABLE_TO_LOG_RATIO = 1.25;
 /**
@@ -68,6 +70,7 @@ export interface DiskSpaceOptions {
  * 3. The store also calls `measure` periodically.
  */
 export class DiskSpace implements StoreSpace {
+  /** The reserve for one compaction plus the headroom, as last measured. */
   reservedBytes = 0;
   /**
    * The capacity for new data at the last measurement. It is negative if headroom is being used.
@@ -91,13 +94,14 @@ export class DiskSpace implements StoreSpace {
   }
 
   /**
-   * Whether there is enough free space to postpone freeing the tables that a compaction has deleted
-   * (file-holder.ts).
+   * Whether the capacity is larger than the reserved space. The store may then postpone freeing the
+   * space of the tables that a compaction has deleted.
    */
   get isAmple(): boolean {
     return this.#remainingBytes > this.reservedBytes;
   }
 
+  /** Returns whether this many bytes may be written now, and if so counts them. */
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean {
     if (kind === 'new' && this.isFull) return false;
     // Repairs may use the headroom, and deletes are always admitted.
@@ -139,8 +143,8 @@ export class DiskSpace implements StoreSpace {
     // Leave the ballast alone as long as some of the headroom is left.
     if (this.#remainingBytes > -this.#headroomBytes) return;
     const path = join(this.options.folder, BALLAST_NAME);
-    if (((await readFileSize(path)) ?? 0) > 2 * OPEN_OVERHEAD_BYTES)
-      await truncate(path, 2 * OPEN_OVERHEAD_BYTES);
+    if (((await readFileSize(path)) ?? 0) > SHRUNK_BALLAST_BYTES)
+      await truncate(path, SHRUNK_BALLAST_BYTES);
   }
 
   async stop(): Promise<void> {
@@ -276,9 +280,9 @@ async function canWrite(folder: string, files = 1): Promise<boolean> {
  * data.
  */
 async function growFile(path: string, bytes: number): Promise<void> {
-  const piece = 256 * 1024;
-  if (bytes < piece) return;
-  const noise = randomBytes(piece);
-  const pieces = Array.from({ length: Math.floor(bytes / piece) }, () => noise);
+  const pieceBytes = 256 * 1024;
+  if (bytes < pieceBytes) return;
+  const noise = randomBytes(pieceBytes);
+  const pieces = Array.from({ length: Math.floor(bytes / pieceBytes) }, () => noise);
   await writeFile(path, pieces, { flag: 'a' });
 }

@@ -2,7 +2,10 @@ import { open, readdir, type FileHandle } from 'node:fs/promises';
 import { join } from 'node:path';
 import { filterLogs, filterTables } from './files/level-files.js';
 
-/** LevelDB keeps tables open with up to this fraction of the file handles. Held files share it. */
+/**
+ * LevelDB keeps its tables open, with up to this fraction of the process's file handles. This class
+ * uses only what LevelDB leaves of that fraction.
+ */
 const HANDLE_FRACTION = 1 / 5;
 
 /**
@@ -28,14 +31,16 @@ export class FileHolder {
 
   async close(): Promise<void> {
     await this.#updating;
-    await this.update(0);
+    await this.update(/* handleLimit */ 0);
   }
 
   async #update(handleLimit: number): Promise<void> {
     const names = handleLimit === 0 ? [] : await readdir(this.folder).catch(() => []);
     const newestFirst = [...filterTables(names), ...filterLogs(names)].toReversed();
+    // Assume that LevelDB itself has one handle for each file.
     const spareHandles = Math.max(HANDLE_FRACTION * handleLimit - newestFirst.length, 0);
     const wanted = new Set(newestFirst.slice(0, spareHandles).map(({ name }) => name));
+    // Close the files that are no longer wanted. Afterward, `wanted` has only those not yet held.
     for (const [name, file] of this.#files) {
       if (wanted.delete(name)) continue;
       this.#files.delete(name);

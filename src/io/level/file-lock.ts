@@ -8,7 +8,10 @@ import { dirname, join, resolve } from 'node:path';
 import { LevelDB } from './level-database.js';
 import { toStoreError } from './level-error.js';
 
-/** The `open` flag that locks a file exclusively, on Windows and on the BSDs. */
+/**
+ * The `open` flag that locks a file exclusively. It has one value on Windows, and another on macOS
+ * and the BSDs.
+ */
 const O_EXLOCK = process.platform === 'win32' ? 0x1000_0000 : 0x20 | constants.O_NONBLOCK;
 /**
  * The messages of EAGAIN and EACCES, which mean that another process holds the lock. LevelDB
@@ -32,6 +35,7 @@ export async function tryLockFile(path: string): Promise<FileLock | undefined> {
       throw error;
     });
   }
+  // The lock needs a temporary folder. Try each place until one works.
   let firstError: Error | undefined;
   for (const scratchFolder of ['/dev/shm', tmpdir(), dirname(path)]) {
     try {

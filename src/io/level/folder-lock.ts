@@ -21,9 +21,9 @@ const SOCKET_NAME_LENGTH = 107;
 
 export interface FolderLock {
   /**
-   * Rejects if another process holds LevelDB's own lock, which is the only one that excludes
-   * earlier releases and nodes in other containers. Call this before changing the store's files,
-   * and only while this process has the store closed.
+   * Rejects if another process holds LevelDB's own lock, which is the only lock that excludes
+   * earlier releases of Quorate, and nodes in other containers. Call this before changing the
+   * store's files, and only while this process has the store closed.
    */
   check(): Promise<void>;
   release(): Promise<void>;
@@ -83,6 +83,7 @@ async function lockByInode(folder: string): Promise<Pick<FolderLock, 'release'>>
   const server = createServer((socket) => socket.destroy()).unref();
   try {
     const { dev, ino } = await stat(folder, { bigint: true });
+    // The leading zero byte makes the socket abstract: it has a name, but no file.
     const path = `\0quorate-folder-${dev}-${ino}`.padEnd(SOCKET_NAME_LENGTH, '-');
     await once(server.listen({ path, exclusive: true }), 'listening');
   } catch (error) {

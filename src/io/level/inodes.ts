@@ -4,7 +4,9 @@
 import { statfsSync, type StatsFs } from 'node:fs';
 import { dirname } from 'node:path';
 
-/** Opening a store creates logs, links to logs, tables, a manifest and markers. */
+/**
+ * The free inodes that opening a store needs, for its new logs, tables, manifest and marker files.
+ */
 export const INODES_TO_OPEN = 16;
 /**
  * XFS and ZFS allocate inodes from free space, so a full disk of theirs has no free inodes either.
@@ -13,8 +15,8 @@ export const INODES_TO_OPEN = 16;
 const MIN_FREE_BYTES = 1024 * 1024;
 
 /**
- * Whether a disk has space, but too few inodes for a store. File systems without an inode limit,
- * such as Btrfs, report a total (`files`) of 0.
+ * Whether a disk has space, but too few free inodes (`ffree`) for a store. File systems without an
+ * inode limit, such as Btrfs, report a total (`files`) of 0.
  */
 export function lacksInodes(disk: Pick<StatsFs, 'files' | 'ffree' | 'bavail' | 'bsize'>): boolean {
   return (

@@ -33,7 +33,10 @@ export class LevelBatches {
   /** A cleared native batch that is ready for reuse. */
   #spare: NativeBatch | undefined;
 
-  /** `onWritten` is called after each batch, with the bytes that it takes in the write buffer. */
+  /**
+   * `onWritten` is called after each batch, with the bytes that it takes in the write buffer.
+   * `onFailed` is called if a write fails, and returns the error to throw.
+   */
   constructor(
     private readonly database: Database,
     private readonly gate: SnapshotGate,

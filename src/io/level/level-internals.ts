@@ -27,7 +27,10 @@ interface IteratorBinding {
   snapshot_init(database: object): object;
   /** Must be called once, before the database is closed. */
   snapshot_close(snapshot: object): void;
-  /** The binding sets a flag in the one byte of `state` at the end of the range. */
+  /**
+   * `state` is one byte, in which the binding sets a flag when the iterator reaches the end of its
+   * range.
+   */
   iterator_init(
     database: object,
     state: Uint8Array,
@@ -68,7 +71,7 @@ export function loadIteratorBinding(): IteratorBinding {
   return (binding ??= load(BINDING_MODULE) as IteratorBinding);
 }
 
-/** Returns the native handle of a database. */
+/** Returns the native handle of a database, which classic-level keeps under a private symbol. */
 export function nativeHandleOf(owner: object): object {
   const key = Object.getOwnPropertySymbols(owner).find(
     ({ description }) => description === 'context',

@@ -52,7 +52,7 @@ export interface LevelStoreOptions {
   readonly blockCacheBytes?: number | undefined;
   /** The size of a table file, at least 1 MiB. */
   readonly fileBytes?: number;
-  /** Above this store size, point reads use iterators where possible. See iterator-reads.ts. */
+  /** Above this store size, point reads use iterators instead of `get` where possible. */
   readonly grownBytes?: number;
   readonly readLimits?: ReadLimits | undefined;
   readonly log?: Log;
@@ -92,6 +92,7 @@ export function createLevelStoreOpener(
   const inFolder = <T>(context: string, work: () => Promise<T>): Promise<T> =>
     withStoreErrors(context, work, folder);
   return {
+    // Checks whether the write-ahead logs have lost an acknowledged write.
     verify: () =>
       inFolder(`cannot verify the logs in ${folder}`, async () => {
         if ((await readFileSize(folder)) === undefined) return 'intact';
@@ -104,6 +105,7 @@ export function createLevelStoreOpener(
         await markDamaged(folder);
         return 'damaged';
       }),
+    // Removes the damage marker, once the cluster has recorded the data loss.
     acceptDamage: () =>
       inFolder(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
     // Moves the damaged store out of the way, so that the next open creates an empty one.
@@ -138,6 +140,7 @@ export function createLevelStoreOpener(
           replace,
         );
       }),
+    // Undoes `setAside`, so that the damaged store can be salvaged.
     restoreSetAside: () =>
       inFolder(`cannot move back the damaged store in ${folder}`, () =>
         restoreSetAsideStore(folder),
@@ -151,7 +154,7 @@ export function createLevelStoreOpener(
         await LevelDB.repair(folder);
       }),
     open: () => openLevelStore(folder, options),
-    hasSpaceToOpen: () => freeSpaceForOpen(folder, 'open').catch(() => false),
+    hasSpaceToOpen: () => freeSpaceForOpen(folder, /* storeState */ 'open').catch(() => false),
   };
 }
 
@@ -218,7 +221,7 @@ async function prepareFolder(
   // Check the lock again, because checking the tables may have taken a long time.
   await lock.check();
   // If there is still not enough space, LevelDB reports the error.
-  await freeSpaceForOpen(folder, 'closed').catch(() => {});
+  await freeSpaceForOpen(folder, /* storeState */ 'closed').catch(() => {});
   return { isOrdered: await isMarkedOrdered(folder), isChecked };
 }
 

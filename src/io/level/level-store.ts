@@ -62,7 +62,7 @@ export interface LevelStoreDeps {
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
-  /** Above this store size, point reads use iterators where possible. See iterator-reads.ts. */
+  /** Above this store size, point reads use iterators instead of `get` where possible. */
   readonly grownBytes: number;
   readonly log: Log;
   /** Called when a check finds a damaged table. A repair requires reopening the store. */
@@ -77,11 +77,12 @@ export interface LevelStoreDeps {
  * disk.
  */
 export class LevelStore implements Store {
-  /** Tracks free disk space. It keeps a *ballast* file, which reserves space for compactions. */
+  /** Tracks free disk space. It keeps a *ballast* file, which can be shrunk to free space. */
   readonly space: DiskSpace;
   readonly checker: TableChecker;
   readonly tableMemory: TableMemory;
   readonly #database: Database;
+  /** Limits how many threads reads use, so that a commit finds a free one. */
   readonly #scheduler: ReadScheduler;
   /**
    * Works around a stale-read bug in LevelDB: an action passed to `gate.write` waits for the
@@ -90,8 +91,10 @@ export class LevelStore implements Store {
   readonly #gate = new SnapshotGate();
   readonly #batches: LevelBatches;
   readonly #wal: WalMonitor;
+  /** Keeps the write buffers, including those that views retain, within their memory budget. */
   readonly #buffers: WriteBuffers;
   readonly #merger: TableMerger;
+  /** Keeps the store's files open, so that deleting one does not block reads and writes. */
   readonly #holder: FileHolder;
   readonly #stopMeasuring: CancelTimer;
   #isFlushingEarly = false;
@@ -168,7 +171,8 @@ export class LevelStore implements Store {
     keys: readonly Uint8Array[],
     expected?: ExpectedPrefix,
   ): Promise<(Uint8Array | undefined)[]> {
-    // In a small store, a call uses one thread, and there are fewer callers than threads.
+    // A small store needs no scheduler for these reads: each call takes only one thread, and there
+    // are fewer callers than threads.
     if (expected === undefined || !this.isLarge()) return this.#readByGets(keys);
     const reading = this.#readFromLargeStore(keys, expected).finally(() =>
       this.#largeStoreReads.delete(reading),
@@ -247,9 +251,11 @@ export class LevelStore implements Store {
     }
   }
 
+  /** Opens a point-in-time view of the keys below `end`, or of all keys. */
   view(end?: Uint8Array): StoreView {
     try {
       const view = new LevelView(this.#database, this.#runScanRead, end);
+      // A view keeps the current write buffers in memory, so they count against the budget.
       const unpin = this.#buffers.pin();
       return { cursor: (range) => view.cursor(range), close: () => view.close().finally(unpin) };
     } catch (error) {
@@ -288,10 +294,15 @@ export class LevelStore implements Store {
     });
   }
 
+  /** Verifies the checksums of all tables, or of one of `sliceCount` subsets of them. */
   checkFiles(slice = 0, sliceCount = 1): Promise<void> {
     return this.checker.checkSlice(slice, sliceCount);
   }
 
+  /**
+   * Verifies the next table that was not checked at startup, unless it begins after the key `upTo`.
+   * Returns whether there was such a table.
+   */
   checkNextFile(upTo?: Uint8Array): Promise<boolean> {
     return this.checker.checkNext(upTo);
   }
@@ -343,8 +354,8 @@ export class LevelStore implements Store {
   }
 
   /**
-   * Runs after each batch. LevelDB cannot resize its buffer while it is open, so this flushes it
-   * early.
+   * Runs after each batch. LevelDB cannot resize its buffer while it is open, so this flushes the
+   * buffer early: at the flush threshold, or when the buffers exceed their memory budget.
    */
   readonly #onWritten = (bytes: number, entries: number): void => {
     this.space.recordWritten();

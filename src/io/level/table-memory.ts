@@ -9,8 +9,8 @@ const MAX_OPEN_TABLES = 992;
 
 /**
  * Measures the memory of LevelDB's open tables, each of which holds its block index and its Bloom
- * filter. A table stays open until its file is deleted, so this includes the tables that only a
- * view still reads.
+ * filter. A table stays open until its file is deleted, so this includes the tables that a
+ * compaction has replaced, but that an open `StoreView` still reads.
  */
 export class TableMemory {
   bytes = 0;
@@ -52,6 +52,7 @@ export class TableMemory {
       if (bytes !== undefined) bytesByTable.set(name, bytes);
     });
     this.#bytesByTable = bytesByTable;
+    // Which tables LevelDB keeps open is unknown, so assume the largest.
     const largest = [...bytesByTable.values()].sort((a, b) => b - a).slice(0, MAX_OPEN_TABLES);
     this.bytes = largest.reduce((sum, bytes) => sum + bytes, 0);
   }

@@ -15,8 +15,9 @@ const POLL_INTERVAL_MS = 10;
 /** A step waits for at most about a second, so that it does not delay a node's shutdown. */
 const MAX_POLLS_PER_STEP = 100;
 /**
- * A key is skipped after this many steps, because new tables may keep covering it, and because
- * LevelDB stops compacting after a failure. The limit is enough for all levels on a slow disk.
+ * A key is skipped after this many steps, because new tables may keep overlapping at it, and
+ * because LevelDB stops compacting after a failure. The limit is enough for all levels on a slow
+ * disk.
  */
 const MAX_STEPS_PER_KEY = 64;
 
@@ -43,8 +44,8 @@ export class TableMerger {
   constructor(private readonly store: TableMergerDeps) {}
 
   /**
-   * Triggers the merge of one table, and waits briefly for it. Returns the `from` for the next
-   * step, or undefined if no more tables overlap.
+   * Triggers the merge of one table, at the first overlap from the key `from` on, and waits briefly
+   * for it. Returns the `from` for the next step, or undefined if no more tables overlap.
    */
   async step(from: Uint8Array): Promise<Uint8Array | undefined> {
     const listing = this.store.listing();

@@ -4,8 +4,10 @@ import { WRITE_BUFFERS } from '../../core/memory-plan.js';
 /** A buffer may grow to this fraction of its usual size, even if views pin the whole budget. */
 const MIN_BUFFER_FRACTION = 1 / 16;
 
-/** A memtable. It has its own write-ahead log, which LevelDB deletes after the flush. */
-interface PendingWrites {
+/**
+ * A write buffer (memtable). It has its own write-ahead log, which LevelDB deletes after the flush.
+ */
+interface WriteBuffer {
   /** Undefined until its first write. */
   logPath: string | undefined;
   bytes: number;
@@ -21,10 +23,10 @@ interface PendingWrites {
  * buffer can then reach its usual size.
  */
 export class WriteBuffers {
-  #current: PendingWrites = { logPath: undefined, bytes: 0 };
-  #previous: PendingWrites | undefined;
+  #current: WriteBuffer = { logPath: undefined, bytes: 0 };
+  #previous: WriteBuffer | undefined;
   /** The buffers of each open view. */
-  readonly #pins = new Set<readonly PendingWrites[]>();
+  readonly #pins = new Set<readonly WriteBuffer[]>();
   /** The size at which the current buffer must be flushed. */
   #limitBytes = Infinity;
 
@@ -51,6 +53,7 @@ export class WriteBuffers {
   /** Call this when a view is opened. Call the returned function when the view is closed. */
   pin(): () => void {
     const buffers = [this.#current];
+    // If the previous buffer's log still exists, its flush has not ended, so the view reads it too.
     if (this.#previous?.logPath && existsSync(this.#previous.logPath)) buffers.push(this.#previous);
     this.#pins.add(buffers);
     this.#updateLimit();
@@ -61,9 +64,11 @@ export class WriteBuffers {
   }
 
   #updateLimit(): void {
+    // `WRITE_BUFFERS` is the memory budget, in buffers of the usual size.
     let freeBytes = WRITE_BUFFERS * this.bufferBytes;
     for (const buffer of new Set([...this.#pins].flat()))
       if (buffer !== this.#current) freeBytes -= buffer.bytes;
+    // Two buffers share the free budget: one that is filling, and one that is being flushed.
     const bytes = Math.max(freeBytes / 2, MIN_BUFFER_FRACTION * this.bufferBytes);
     // LevelDB flushes a full buffer by itself.
     this.#limitBytes = bytes < this.bufferBytes ? bytes : Infinity;

@@ -25,8 +25,8 @@ let minBytes = Infinity;
  * Enables the minor collections. Call this only in a process that runs nothing but a node.
  *
  * V8 collects the young generation when objects fill it, or when its buffers reach 32 MiB. Requests
- * with values of several KiB create few objects, so their dead buffers reach the heap's limit
- * first. That starts a full collection, which costs many times as much.
+ * with values of several KiB create few objects, so their dead buffers make the heap reach its
+ * limit before either happens. That starts a full collection, which costs many times as much.
  */
 export function collectYoungBuffers(): void {
   setFlagsFromString('--expose-gc');

@@ -17,7 +17,7 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
 
 /**
  * What a connection attempt is waiting for: the DNS lookup, the TCP connection, or the node's
- * greeting.
+ * welcome.
  */
 export type ConnectStep = 'lookup' | 'dial' | 'greeting';
 
@@ -25,7 +25,7 @@ export type ConnectStep = 'lookup' | 'dial' | 'greeting';
 export interface Link {
   /** The node's address, as `host:port`. */
   readonly endpoint: string;
-  /** The node's greeting, or undefined while the channel is not open. */
+  /** The node's welcome, or undefined while the channel is not open. */
   readonly welcome: Welcome | undefined;
   /** Whether a large message is in transit on a slow connection, which explains late responses. */
   readonly isTransferring?: boolean | undefined;
@@ -96,8 +96,8 @@ export const KNOWN_FEATURES: readonly string[] = [
 ];
 
 /**
- * A node's greeting to a client. It has enough information to find all nodes and each key's
- * replicas.
+ * The message in which a node describes itself and its cluster to a client. It has enough
+ * information to find all nodes and each key's replicas.
  */
 export interface Welcome extends ClusterFacts {
   readonly nodeId: string;
@@ -144,7 +144,8 @@ export function operationName(kind: string): string {
 
 /**
  * The options that few requests set, with their defaults. Each has the same name and default as a
- * field of `Call` in quorate.proto. The compiler checks the codec against this table.
+ * field of `Call` in quorate.proto. The compiler checks that the code which encodes a call handles
+ * each of them.
  */
 const RARE_DEFAULTS = {
   /**
@@ -271,8 +272,8 @@ export interface NodeResponse {
   /** How each replica responded. See {@link CallOptions.receipt}. */
   readonly receipt: Receipt | undefined;
   /**
-   * For a LINEARIZABLE put or an outcome query, one of `RESULT_CODES`: the write was applied, its
-   * comparison failed, it will never take effect, or its amount was added.
+   * For a LINEARIZABLE put or an outcome query, a code for what happened: the write was applied,
+   * its comparison failed, it will never take effect, or its amount was added.
    */
   readonly result?: DedupResultCode;
   /**

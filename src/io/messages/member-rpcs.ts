@@ -89,7 +89,7 @@ export interface ChangeProgress {
   readonly members: readonly Member[];
   readonly replication: number;
   /**
-   * The stage of the change: `none`, `copying` (new replicas are copying data) or `switched`
+   * The phase of the change: `none`, `copying` (new replicas are copying data) or `switched`
    * (requests go to the new replicas, but the list is not final yet).
    */
   readonly step: string;

@@ -16,15 +16,16 @@ import type { MemberRpcs } from './member-rpcs.js';
  *   it), then compare their data, then *seal* it (they refuse copies at or below it too), and
  *   finally *commit* it (they drop the tombstones).
  * - A *copy* is a record that one replica passes to another, as opposed to a new write.
- * - A *group commit* is a batch of writes that a node stores with one disk sync.
+ * - A *commit* of a node, as opposed to that of a horizon, is a batch of writes that the node
+ *   stores with one disk sync. Its commit counter numbers them.
  *
  * A new RPC also needs an entry in {@link RPC_RULES} and in wire/messages/rpc-codecs.ts. The
  * compiler enforces both.
  */
 export interface Rpcs extends MemberRpcs {
   /**
-   * The handshake on a new connection. Each node identifies itself, and says what it remembers of
-   * the other.
+   * The introduction, which is the handshake on a new connection. Each node identifies itself, and
+   * says what it remembers of the other.
    */
   readonly introduce: { readonly request: Introduction; readonly response: IntroductionResponse };
   /**
@@ -205,8 +206,8 @@ export interface Rpcs extends MemberRpcs {
     };
   };
   /**
-   * Creates the backup snapshot for the time `snapshotMs`, and responds once it is closed to further
-   * writes. If `isNew` is false, it renews an existing snapshot instead.
+   * Creates the backup snapshot for the time `snapshotMs`, and responds once it is closed to
+   * further writes. If `isNew` is false, it renews an existing snapshot instead.
    */
   readonly 'hold-snapshot': {
     readonly request: { readonly snapshotMs: number; readonly isNew: boolean };

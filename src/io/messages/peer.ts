@@ -3,7 +3,7 @@
 //
 // - A replica first *promises* a horizon, and refuses writes at or below it from then on. Once the
 //   horizon is *committed*, the replica drops the tombstones at or below it.
-// - A *group commit* is a batch of writes that a node stores with one disk sync.
+// - A *copy* is a record that one replica passes to another, as opposed to a new write.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import type { ErrorCode, KvError } from '../../core/errors.js';
@@ -36,6 +36,7 @@ export interface Peer {
   readonly seenCommit?: number | undefined;
   /** Stores a record, unless the replica has an equal or newer one. */
   apply(call: ApplyCall, slot: number): void;
+  /** Reads a key's whole record, or only its header. */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void;
   /** Asks the replica to promise a Paxos ballot. */
   prepare(call: PrepareCall, slot: number): void;
@@ -112,17 +113,19 @@ export abstract class ForwardingPeer implements Peer {
  * - `accept`: the proposal of a LINEARIZABLE (Paxos) round.
  * - `copy`: another replica, through read repair, a hint or anti-entropy.
  *
- * All three follow the same merge rule, and are refused if they are below the ballot that the
- * replica has promised for the key. Writes and proposals must also be within the clock drift limit,
- * and above the promised horizon. Copies are checked against the committed horizon instead.
+ * All three are stored only if they are newer than the replica's record, and are refused if they
+ * are below the ballot that the replica has promised for the key. Writes and proposals must also be
+ * within the clock drift limit, and above the promised horizon. Copies are checked against the
+ * committed horizon instead.
  */
 export type ApplySource = 'write' | 'accept' | 'copy' | StageStep;
 
 /**
  * The calls that commit a transaction through stages. Their key is the key of its decision.
  *
- * - `stage`: the record is the stage, and the response `applied` is the replica's vote. Of the
- *   call's guard, only `seenCommit` is set, which lets the replica refuse an outdated call.
+ * - `stage`: the record is the stage, and the response `applied` is the replica's vote. The call's
+ *   `guard` carries only the replica's last commit counter that the caller has seen (`seenCommit`),
+ *   which lets the replica refuse an outdated call.
  * - `release`: the record is the chosen decision. It is stored like an accept, and ends the stage.
  * - `drop`: discards a stage that a majority has refused, or whose vote the replica has withdrawn.
  *   The record only supplies the stage's version, and is not stored.
@@ -401,7 +404,7 @@ export interface Incarnations {
 /** The callbacks through which a peer connection reports to the code that opened it. */
 export interface PeerEvents {
   /**
-   * Called when the node's greeting arrives, with its cluster identity, which is empty for older
+   * Called when the node's welcome arrives, with its cluster identity, which is empty for older
    * nodes. If this returns an error, the connection is closed before anything else is received, and
    * is retried later.
    */

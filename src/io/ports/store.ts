@@ -42,13 +42,12 @@ export interface Store {
    */
   checkFiles?(slice?: number, sliceCount?: number): Promise<void>;
   /**
-   * Checks the next unchecked file, because a large store opens before its files are checked. The
-   * file must begin at or before the key `upTo` (default: anywhere). Returns false if there is no
-   * such file. On damage, it fails like {@link checkFiles}, and the next call checks the same file
-   * again.
+   * Checks the next unchecked file, in key order, because a large store opens before its files are
+   * checked. Returns false if no file is left, or if the next file begins after the key `upTo`. On
+   * damage, it fails like {@link checkFiles}, and the next call checks the same file again.
    *
-   * A scan of the whole store should call this as it advances, so that the scan and the check share
-   * their disk reads through the page cache.
+   * A scan of the whole store should call this as it advances, with its position as `upTo`, so that
+   * the scan and the check share their disk reads through the page cache.
    */
   checkNextFile?(upTo?: Uint8Array): Promise<boolean>;
   /** The disk space accounting. It is absent if space is unlimited. */
@@ -88,9 +87,9 @@ export interface StoreSpace {
  *
  * A start calls {@link verify}, {@link open} and, if writes were lost, {@link acceptDamage}. If the
  * store is corrupt, it tries {@link correctBlocks}, {@link repairBlocks} and {@link setAside}, in
- * that order, until the store opens. If the operator trusts the folder, the order is instead
- * {@link restoreSetAside} (while the new store has no record), {@link correctBlocks} and
- * {@link salvage}.
+ * that order, until the store opens. If the operator has declared the folder complete
+ * (`--trust-folder`), the order is instead {@link restoreSetAside} (while the new store has no
+ * record), {@link correctBlocks} and {@link salvage}.
  */
 export interface StoreOpener {
   /**

@@ -97,7 +97,7 @@ export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
         };
         cancel = timers.after(waitMs, () => timers.turn(fire));
       };
-      wait(delayMs, 0);
+      wait(delayMs, /* extensions */ 0);
       return () => {
         cancel?.();
         cancel = undefined;
@@ -107,17 +107,17 @@ export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
 }
 
 /**
- * Calls `settle` after `delayMs`, or as soon as one of the signals is aborted, and leaves no timer
- * or listener behind. Like a promise's `resolve`, `settle` must ignore a second call.
+ * Calls `onEnd` after `delayMs`, or as soon as one of the signals is aborted, and leaves no timer
+ * or listener behind. Like a promise's `resolve`, `onEnd` must ignore a second call.
  */
 export function afterDelayOrAbort(
   timers: Timers,
   delayMs: number,
   signals: readonly (AbortSignal | undefined)[],
-  settle: () => void,
+  onEnd: () => void,
 ): CancelTimer {
   if (signals.some((signal) => signal?.aborted)) {
-    settle();
+    onEnd();
     return () => {};
   }
   const cancel = (): void => {
@@ -127,7 +127,7 @@ export function afterDelayOrAbort(
   const waiter = {
     abort: (): void => {
       cancel();
-      settle();
+      onEnd();
     },
   };
   const cancelTimer = timers.after(delayMs, waiter.abort);

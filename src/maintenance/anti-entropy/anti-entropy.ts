@@ -23,7 +23,10 @@ const COMPARISON_TIMEOUT_MS = 30_000;
  */
 const MIN_URGENT_DELAY_FRACTION = 0.05;
 const MAX_URGENT_DELAY_FRACTION = 0.3;
-/** The longest that an operator's repair waits before it retries a busy peer. */
+/**
+ * The longest that an operator's repair waits before it retries a busy peer, which is one that is
+ * comparing with another node.
+ */
 const MAX_BUSY_PAUSE_MS = 500;
 
 export interface AntiEntropyOptions
@@ -81,7 +84,8 @@ const NEVER_COMPARED: Omit<PeerComparison, 'nodeId'> = {
  * Continuously compares this node with its peers, one at a time, and repairs the differences
  * (push-pull anti-entropy, Demers et al. 1987). The base class `Loop` waits for `pauseMs`, calls
  * `work`, and repeats. Each `work` compares with one peer, in round-robin order. A peer that has
- * just connected or was busy is *urgent*, and is compared sooner.
+ * just connected, or whose last comparison was declined or timed out, is *urgent*, and is compared
+ * sooner.
  */
 export class AntiEntropy extends Loop<AntiEntropyOptions> {
   protected readonly name = 'comparing with the other replicas';
@@ -99,7 +103,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
   };
   readonly #comparisons = new Map<string, PeerComparison>();
   /**
-   * Peers that have just connected, or whose last comparison was busy or timed out. They are
+   * Peers that have just connected, or whose last comparison was declined or timed out. They are
    * compared before the others, in order.
    */
   readonly #urgentPeerIds = new Set<string>();
@@ -122,7 +126,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const { end } = await this.#compare(
       peer,
       clock.monotonicMs() + COMPARISON_TIMEOUT_MS,
-      undefined,
+      /* onProgress */ undefined,
       signal,
     );
     // One side was busy with another comparison, or this one ran out of time. Retry soon.
@@ -239,6 +243,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
         onPeerBufferPosition: (position: BufferPosition) => void (peerPosition = position),
       }),
       deadlineMs,
+      // Here, busy means serving client requests, which throttles the comparison.
       busy: options.busy,
       signal,
       onProgress: (progress) => {
@@ -269,7 +274,8 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     totals.bytesReceived += bytesReceived;
     totals.bytesRepaired += result.recordBytes;
     if (end === 'complete') totals.rounds += 1;
-    // A busy or stopped comparison reveals nothing about differences, so keep the previous result.
+    // A comparison that was declined ('busy') or aborted reveals nothing about differences, so keep
+    // the previous result.
     if (end === 'busy' || end === 'stopped') {
       this.#comparisons.set(nodeId, before);
       return;

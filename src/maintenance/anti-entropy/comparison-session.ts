@@ -75,6 +75,7 @@ export interface ComparisonSessionOptions extends Pick<SystemPorts, 'clock' | 't
   readonly onlyPulls?: boolean;
   /** The version of the member list, which is sent with every request. */
   readonly placementVersion: number;
+  /** Whether the cluster has key groups, which affects how keys are hashed. */
   readonly keyGroups: boolean;
   /** The first replica, which is usually this node's own. */
   readonly self: Peer;

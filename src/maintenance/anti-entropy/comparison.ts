@@ -90,12 +90,16 @@ export async function compareReplicas(
   partitions: PartitionSet,
   options: ComparisonOptions,
 ): Promise<void> {
-  const first = await findDifferingPartitions(session, partitions, options.onPeerBufferPosition);
-  if (first === undefined || first.size === 0) return;
-  options.onPartitions?.(first.size);
-  const segments = await findSegmentsByPartition(session, [...first.keys()], options);
+  const rootDifferences = await findDifferingPartitions(
+    session,
+    partitions,
+    options.onPeerBufferPosition,
+  );
+  if (rootDifferences === undefined || rootDifferences.size === 0) return;
+  options.onPartitions?.(rootDifferences.size);
+  const segments = await findSegmentsByPartition(session, [...rootDifferences.keys()], options);
   if (segments.size > 0 && options.recheckMs > 0)
-    await dropConvergedSegments(session, first, segments, options);
+    await dropConvergedSegments(session, rootDifferences, segments, options);
   if (session.hasEnded) return;
   options.onPartitions?.(segments.size);
   const concurrency = computePartitionConcurrency(session, segments);
@@ -116,10 +120,11 @@ function computePartitionConcurrency(
   { pace }: ComparisonSession,
   segments: DifferingSegments,
 ): number {
-  const longest = Math.max(...[...segments.values()].map(({ length }) => length));
+  const maxSegments = Math.max(...[...segments.values()].map(({ length }) => length));
   // The memory budget is `MAX_CONCURRENT_PARTITIONS` full requests. If no partition needs more than
   // a quarter of a request, for example, four times as many fit.
-  const memoryLimit = MAX_CONCURRENT_PARTITIONS * Math.max(MAX_SEGMENTS_PER_REQUEST / longest, 1);
+  const memoryLimit =
+    MAX_CONCURRENT_PARTITIONS * Math.max(MAX_SEGMENTS_PER_REQUEST / maxSegments, 1);
   const wanted =
     (pace.busy ? BUSY_CONCURRENT_PARTITIONS : MAX_CONCURRENT_PARTITIONS) * pace.latencyScale;
   return Math.min(wanted, memoryLimit);
@@ -228,7 +233,7 @@ function describeUnreadable(partition: number, { nodeId, message }: UnreadableRe
   );
 }
 
-/** Removes the keys of segments that the other side has not listed yet. */
+/** Keeps only the keys of `segments`, which are those that both replicas have listed. */
 function restrictToSegments(response: KeysResponse, segments: ReadonlySet<number>): ListedKeys {
   if (response.listed === segments.size) return response;
   const isCompared = (key: Uint8Array): boolean => segments.has(segmentOf(hash32(key)));

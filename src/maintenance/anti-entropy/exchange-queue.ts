@@ -40,8 +40,8 @@ export class ExchangeQueue {
   }
 
   /**
-   * Runs `compare` after all earlier comparisons have ended. Both `signal` and {@link stop} abort
-   * it.
+   * Runs `compare`, which is an exchange or another comparison of replicas, after all earlier ones
+   * have ended. Both `signal` and {@link stop} abort it.
    */
   enqueue<T>(
     compare: (ports: ExchangePorts, signal: AbortSignal) => Promise<T>,

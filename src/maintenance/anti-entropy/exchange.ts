@@ -67,7 +67,10 @@ export interface ExchangeProgress {
   readonly bytes: number;
 }
 
-/** How one partition differed, and what was done about it. */
+/**
+ * How one partition differed, and what was done about it. The inherited counts are the records that
+ * were `pulled` from the peer, `pushed` to it, `rejected` by their receiver, or `corrupt`.
+ */
 export interface PartitionDifference extends Readonly<CopyCounts> {
   readonly partition: number;
   /** The number of keys that differed, excluding those that either replica cannot read. */
@@ -79,6 +82,7 @@ export interface PartitionDifference extends Readonly<CopyCounts> {
 }
 
 export interface ExchangeResult extends Readonly<Traffic> {
+  /** 'complete', or what ended the exchange early. */
   readonly end: ComparisonEnd;
   /**
    * A human-readable explanation. Undefined if the exchange completed and everything was readable.
@@ -190,6 +194,7 @@ class ExchangeTally {
       counts.differing += 1;
       onDifference?.(counts.partition, difference);
       if (isAtOrBelow(olderHeader ?? header, horizon)) counts.belowHorizon += 1;
+      // `winner` is the side with the newer record, and 'own' is the local replica.
       if (onlyPulls && winner === 'own') {
         counts.notPushed += 1;
         return false;

@@ -24,7 +24,7 @@ export interface KeyReadPorts extends PickDeps<'clock' | 'placement' | 'peerOf'>
 export interface KeyCopies {
   readonly key: Uint8Array;
   readonly partition: number;
-  /** The replicas' responses, in the order of the preference list. */
+  /** The replicas' responses, in the order in which placement ranks the replicas. */
   readonly copies: readonly ReplicaCopy[];
 }
 
@@ -75,6 +75,7 @@ async function readKey(
  * - A replica that did not respond is ignored.
  */
 export function copiesDiffer({ copies }: KeyCopies): boolean {
+  // The header of the newest record that any replica has.
   let newest: Uint8Array | undefined;
   for (const { response } of copies) {
     if (response.kind !== 'found') continue;
@@ -84,6 +85,7 @@ export function copiesDiffer({ copies }: KeyCopies): boolean {
   return copies.some(({ response }) => {
     if (response.kind === 'found')
       return compareRecords(response.header, newest as Uint8Array) !== 0;
+    // Any other kind of response is a failure.
     if (response.kind !== 'absent') return response.code === 'RECORD_CORRUPT';
     if (newest === undefined) return false;
     return !(isDroppableTombstone(newest) && isAtOrBelow(newest, response.horizon ?? NO_HORIZON));

@@ -1,6 +1,6 @@
 // The last step of an anti-entropy comparison: given two replicas' key lists for the same segments,
-// it finds the keys that differ and which side is newer. Each list comes with its replica's
-// committed horizon.
+// it finds the keys that differ and which side is newer. Each list comes with its replica's horizon
+// (`committed`), up to which that replica has dropped its tombstones.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
@@ -16,7 +16,7 @@ export type ListedKeys = Omit<KeysResponse, 'kind' | 'listed'>;
 export interface KeyDifference {
   readonly key: Uint8Array;
   readonly keyHash: KeyHash;
-  /** The replica whose record is newer. */
+  /** The replica whose record is newer: the local one ('own') or its peer ('theirs'). */
   readonly winner: 'own' | 'theirs';
   /** The header of the newer record. */
   readonly header: Uint8Array;

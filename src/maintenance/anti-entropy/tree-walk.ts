@@ -27,7 +27,8 @@ import type { BufferPosition } from '../../core/watch/resume-token.js';
 const ZERO_DIGEST = new Uint8Array(TREE_DIGEST_BYTES);
 
 /**
- * Maps each differing partition to the XOR of its two root digests, which changes with any write.
+ * Maps each differing partition to the XOR of its two root digests, which changes whenever the
+ * difference between the replicas does.
  */
 export type DifferingPartitions = ReadonlyMap<number, Uint8Array>;
 
@@ -43,6 +44,8 @@ export async function findDifferingPartitions(
   partitions: PartitionSet,
   onPosition?: (theirs: BufferPosition) => void,
 ): Promise<DifferingPartitions | undefined> {
+  // Every request names its sender (`from`). With `onlyPulls`, a replica responds even while it is
+  // comparing with another node.
   const { from, onlyPulls } = session;
   // An all-zero digest never matches, so the replica returns all its digests.
   const own = await session.callSelf('digests', {
@@ -54,6 +57,7 @@ export async function findDifferingPartitions(
   if (own === undefined || !continueIfAvailable(session, session.self.nodeId, own))
     return undefined;
   const combined = combineDigests(partitions, own.digests);
+  // `watched` asks the peer to include its buffer position, as `changes`.
   const request = { from, partitions, combined, onlyPulls, ...(onPosition && { watched: true }) };
   const theirs = await session.callPeer('digests', request);
   if (theirs === undefined || !continueIfAvailable(session, session.peer.nodeId, theirs))
@@ -114,7 +118,9 @@ async function findDifferingGroups(
   const groups = findDifferingIndexes(own.digests, theirs.digests, width);
   // If the partition differs but none of its groups does, either the half-length digests collided
   // or the difference is gone. Full digests tell which.
-  return groups.length > 0 || wide ? groups : findDifferingGroups(session, partition, true);
+  return groups.length > 0 || wide
+    ? groups
+    : findDifferingGroups(session, partition, /* wide */ true);
 }
 
 async function findSegmentsInGroups(
@@ -145,7 +151,7 @@ async function findSegmentsInGroups(
     session,
     partition,
     [...unexplainedGroups],
-    true,
+    /* wide */ true,
   );
   return missedSegments === undefined
     ? undefined

@@ -9,10 +9,13 @@
 //   (`#rejoin`).
 //
 // Members report the incarnation that they remember for this node in the introduction. A *replica
-// group* is a set of this node's partitions that all have the same other replicas.
+// group* is a set of this node's partitions that all have the same other replicas. A *witness* is a
+// member that can tell whether this node has had data before.
 //
 // `servingState.explain(text)` sets the reason that operators see for why the node is not serving,
-// and `servingState.cause` says what happened to the folder.
+// and `servingState.cause` says what happened to the folder. `servingState.isNew` means that the
+// folder was empty. The state is 'waiting' until the node either serves or finds that it has lost
+// data.
 
 import { KvError } from '../../core/errors.js';
 import {
@@ -170,7 +173,11 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  /** The groups whose members can tell this node that it has lost data. */
+  /**
+   * The groups of witnesses: this node's replica groups, and one group for each other cell. The
+   * other cells are included because the members of one cell could all have lost their data, and
+   * would then confirm each other.
+   */
   get #witnessGroups(): ReplicaGroup[] {
     const { replica, replicaGroups, placement } = this.options;
     return [...replicaGroups(), ...buildOtherCellGroups(placement(), replica.nodeId)];
@@ -197,6 +204,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { nodeId, memberList } = this.options.replica;
     const { voters } = memberList.layout;
     const lostData = voters.filter((id) => this.#memberStates.get(id) === 'refilling');
+    // The 1 is this node.
     const otherVotersWithData = voters.length - 1 - lostData.length;
     const needsOperator =
       servingState.state === 'refilling' &&
@@ -275,8 +283,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
    *
    * Its folder may be a restored old copy. Any member that has talked to the node since the copy
    * was made can detect this, so the node waits for one member of each replica group. It waits only
-   * briefly for the rest, since they may be down. If no member of some group responds for 30
-   * seconds, it serves anyway, since they may all be down.
+   * one gossip interval for the rest, since they may be down. If no member of some group responds
+   * for `RESTART_WAIT_MS` (30 s), it serves anyway, since they may all be down.
    */
   async #awaitPeers(): Promise<void> {
     const { clock, timing, replica } = this.options;
@@ -428,7 +436,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     // The members whose data has been copied in a way that counts toward the rebuild.
     const sources = new Set<string>();
     // The members whose records were only prefetched, which does not count.
-    const copiedAhead = new Set<string>();
+    const prefetched = new Set<string>();
     const startedAtMs = clock.monotonicMs();
     let lastLogged = '';
     while (isCurrent()) {
@@ -456,8 +464,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       );
       // If the rebuild still cannot finish after `POLL_MS`, prefetch records anyway, so that the
       // node has all surviving data in case an operator decides to trust its folder.
-      const mayCopyAhead = clock.monotonicMs() - startedAtMs >= POLL_MS;
-      const next = available.find((id) => !sources.has(id) && (canFinish || !copiedAhead.has(id)));
+      const mayPrefetch = clock.monotonicMs() - startedAtMs >= POLL_MS;
+      const next = available.find((id) => !sources.has(id) && (canFinish || !prefetched.has(id)));
       if (next === undefined || !canFinish) {
         const blockedReason = this.#describeBlockedRebuild(
           listMissingMembers(incompleteGroups, new Set(available)),
@@ -465,7 +473,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
         );
         servingState.explain(`${servingState.cause}; ${blockedReason}`);
       }
-      const mustWait = !canFinish && !mayCopyAhead;
+      const mustWait = !canFinish && !mayPrefetch;
       if (next === undefined || mustWait) {
         await this.wake.wait(POLL_MS);
         continue;
@@ -483,7 +491,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
         ? await rebuild[copyMethod](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };
       if (!isCurrent()) return;
-      if (problem === undefined && !canFinish) copiedAhead.add(next);
+      if (problem === undefined && !canFinish) prefetched.add(next);
       else if (problem === undefined) {
         sources.add(next);
         log.info({ event: 'replica.rebuilt', source: next }, `rebuilt from ${next}`);
@@ -501,6 +509,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     try {
       const { incarnation } = this.options.replica;
       await this.options.replica.features.persist();
+      // Discard the staged transactions of the partitions whose data this node has lost.
       await this.options.replica.memberList.discardLostStages();
       // A different incarnation means that a data loss was detected in the meantime.
       if (this.options.replica.incarnation !== incarnation) return;

@@ -72,7 +72,8 @@ export class IdentityAgreement extends Task<AgreementOptions> {
       const mayVote = clusterIdentity.mayVote || (await this.#recoverVotes());
       const isDecided = mayVote && (await this.#runBallot());
       if (isDecided) return;
-      await this.wake.wait(backoffMs(RETRY_BACKOFF, retry++, 0.5 + random.fraction()));
+      const jitterFactor = 0.5 + random.fraction();
+      await this.wake.wait(backoffMs(RETRY_BACKOFF, retry++, jitterFactor));
     }
   }
 
@@ -107,6 +108,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const unsupported = results.filter(
       (response) => isReplicaFailure(response) && isUnknownRpc(response),
     );
+    // Enough members to include one of every majority that this node can have been part of.
     const reportsNeeded = witnessesNeeded({ others: others.map(({ nodeId }) => nodeId) });
     if (votes.length + unsupported.length < reportsNeeded) return false;
     // The members have recorded an incarnation that this node has since replaced.

@@ -90,7 +90,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly keyGroups: boolean;
   readonly horizons: Pick<LocalReplica['horizons'], 'suspend' | 'adopt'>;
   readonly promises: Pick<LocalReplica['promiseTransfer'], 'openRecords' | 'suspend' | 'adopt'>;
-  /** `sweeper.rebuild` rebuilds the local index and hash trees from the records on disk. */
+  /** `sweeper.rebuild` recomputes the local key index and hash trees from the records on disk. */
   readonly sweeper: Pick<LocalReplica['sweeper'], 'rebuild'>;
   readonly placementVersion: () => number;
   /** Set if only some partitions are rebuilt, while the node serves the others. */
@@ -163,7 +163,9 @@ export class Rebuild {
     this.#missedIntents = new MissedIntents(ports);
     // A pacer pauses the copying while the node is busy with requests. The default one is never
     // busy, so it only estimates the round-trip time.
-    this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
+    this.#pace =
+      ports.part?.pace ??
+      new Pacer(ports.clock, ports.timers, /* isBusy */ () => false, /* pauseRatio */ 0);
     this.#skipBulkCopy = ports.part?.skipBulkCopy;
     ports.horizons.suspend(ports.part?.partitions);
     ports.promises.suspend(ports.part?.partitions);
@@ -196,7 +198,8 @@ export class Rebuild {
   }
 
   /**
-   * Prefetches only the records, which shortens a later rebuild. Nothing may rely on these copies.
+   * Prefetches only the records, which shortens a later rebuild. These copies do not count toward
+   * the rebuild.
    */
   prefetch(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     this.#pace.resetRoundTrip();
@@ -313,7 +316,7 @@ export class Rebuild {
   async #findPartitionsWithData(): Promise<PartitionSet | undefined> {
     const all = allPartitions();
     // Scan the local replica from the first key, for a single entry.
-    const page = await this.#fetchPage(this.ports.self, NO_BYTES, all, 1);
+    const page = await this.#fetchPage(this.ports.self, NO_BYTES, all, /* limit */ 1);
     if (isReplicaFailure(page)) return undefined;
     const isEmpty =
       page.entries.length === 0 && page.corrupt.length === 0 && page.scannedTo === undefined;
@@ -354,6 +357,7 @@ export class Rebuild {
           this.#recordDifference(source, partition, differing),
         signal: this.signal,
       });
+      // A complete comparison has a `reason` only if part of a disk was unreadable.
       if (result.end === 'complete') {
         if (result.reason !== undefined) return { blocked: result.reason };
         const corruptCount = result.differences.reduce((sum, { corrupt }) => sum + corrupt, 0);
@@ -500,7 +504,7 @@ export class Rebuild {
         whole: partitions,
         asDigest: false,
         // The scan need not wait for stages, because the `promises` RPC has waited for those that
-        // matter.
+        // matter. `isBelowMajority` makes the source wait only briefly.
         isBelowMajority: true,
         placementVersion: placementVersion(),
       },

@@ -22,16 +22,16 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
  * round trip, which has the smallest measurement error.
  */
 const MAX_SAMPLES = 8;
-/** Readings older than this are dropped: either clock may have changed since. */
+/** Samples older than this are dropped: either clock may have changed since. */
 const MAX_SAMPLE_AGE_MS = 10_000;
 /**
- * How long `confirmedWallMs` uses a peer's reported time. In the largest cluster, gossip can take
- * half of this time to ping the same member again.
+ * How long `confirmedWallMs` uses a peer's reported time. It is long because, in the largest
+ * cluster, gossip can take half of this time to ping the same member again.
  */
 const MAX_CONFIRMATION_AGE_MS = 60_000;
 /**
- * The tolerance for comparing two readings. Wall clocks have millisecond resolution, and two good
- * clocks drift apart by less than a millisecond while a reading is kept.
+ * The tolerance for comparing two samples. Wall clocks have millisecond resolution, and two good
+ * clocks drift apart by less than a millisecond while a sample is kept.
  */
 const TOLERANCE_MS = 2;
 /**
@@ -43,6 +43,7 @@ const JUMP_DIVISOR = 10;
 export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
   /** The other nodes. It is a new array whenever the member list changes. */
   readonly peers: () => readonly string[];
+  /** How far this node's clock may be from the median before it enters quarantine. */
   readonly maxDriftMs: number;
 }
 
@@ -162,7 +163,7 @@ export class ClockWatch {
       .flatMap((nodeId) => this.#peerClocks.get(nodeId)?.last ?? [])
       .filter(({ atMs }) => atMs > oldestMs)
       .map(({ wallMs }) => wallMs);
-    return findConfirmedTime([clock.wallMs(), ...reportedMs], peers().length + 1);
+    return findConfirmedTime([clock.wallMs(), ...reportedMs], /* memberCount */ peers().length + 1);
   }
 
   peers(): readonly WatchedPeer[] {
@@ -188,7 +189,7 @@ function computeMinOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number):
   return Math.sign(offsetMs) * Math.max(0, Math.abs(offsetMs) - roundTripMs / 2);
 }
 
-/** Adds a reading, and drops older ones that contradict it: the peer's clock was set since. */
+/** Adds a sample, and drops older ones that contradict it: the peer's clock was set since. */
 function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   const agrees = (older: Sample): boolean =>
     Math.abs(older.baseMs - sample.baseMs) <=

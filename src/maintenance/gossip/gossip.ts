@@ -25,7 +25,10 @@ import type { CancelTimer } from '../../io/ports/timers.js';
 import type { BackgroundComponent } from '../loop.js';
 import { MemberProber, wasPausedSince, type ProbePorts } from './probe.js';
 
-/** Extra pings in one round, to members that others suspect. */
+/**
+ * The most pings per round that go, besides the regular probes, to members that gossip calls
+ * suspected or dead. Such a ping lets the member refute that.
+ */
 const EXTRA_PINGS_PER_ROUND = 4;
 /**
  * How many other members are asked to ping a member that did not respond (SWIM's indirect probe).
@@ -60,8 +63,7 @@ export interface GossipOptions extends SystemPorts {
   readonly onMoved: (nodeId: string, address: string) => void;
   /**
    * Whether the peer is connected and, as far as is known, belongs to this cluster. Other peers
-   * exchange only clock readings with this node, not gossip updates. If omitted, updates are
-   * exchanged with all peers, and address changes are followed at once.
+   * exchange only clock readings with this node, not gossip updates.
    */
   readonly isRecognized: (nodeId: string) => boolean;
   /** The addresses to query while a member is unreachable, in case it has moved. */
@@ -103,11 +105,13 @@ export class Gossip implements BackgroundComponent {
   /** The new addresses of members that are still connected at their old ones. */
   readonly #pendingMoves = new Map<string, string>();
   /**
-   * A pass probes all members once, in random order, over several rounds. This is the current one.
+   * All members in random order. Successive rounds probe them from `#passIndex` on, and the list is
+   * shuffled again once each has been probed.
    */
   #pass: readonly MemberProber[] = [];
   #passIndex = 0;
   #rounds = 0;
+  /** When the current round began, on the monotonic clock. */
   #roundAtMs: number;
   #extraPingsLeft = EXTRA_PINGS_PER_ROUND;
   /** Whether this round may still request a peer's full membership state. */
@@ -194,6 +198,7 @@ export class Gossip implements BackgroundComponent {
     const nowMs = this.options.clock.monotonicMs();
     return this.#membership.all.map((update) => ({
       ...update,
+      // How long the member has had this status.
       forMs: nowMs - this.#membership.sinceMs(update.nodeId),
     }));
   }
@@ -230,7 +235,7 @@ export class Gossip implements BackgroundComponent {
     const nowMs = clock.monotonicMs();
     // If this process was paused, refutations may be waiting unread, so suspected members get their
     // full time again.
-    if (wasPausedSince(this.#roundAtMs + intervalMs, nowMs, intervalMs))
+    if (wasPausedSince(/* dueAtMs */ this.#roundAtMs + intervalMs, nowMs, intervalMs))
       this.#membership.restartSuspicions();
     this.#roundAtMs = nowMs;
     this.#rounds++;
@@ -357,6 +362,7 @@ export class Gossip implements BackgroundComponent {
     void probe.ping(this.options.clock.monotonicMs() + this.options.intervalMs);
   }
 
+  /** Whether the member has responded to this node since its gossiped status last changed. */
   #hasResponded(nodeId: string): boolean {
     const lastResponseAtMs = this.#probesById.get(nodeId)?.lastResponseAtMs ?? -Infinity;
     return lastResponseAtMs >= this.#membership.sinceMs(nodeId);

@@ -28,12 +28,12 @@ const RELAY_TIMEOUT_FACTOR = 1.5;
  */
 const MIN_PROBE_ROUND_FRACTION = 0.9;
 /**
- * If a timer is late by more than a round divided by this, the process was paused. Missing
- * responses then say nothing about other members.
+ * If a timer is late by more than the gossip interval divided by this, the process was paused.
+ * Missing responses then say nothing about other members.
  */
 const PAUSE_DETECTION_DIVISOR = 2;
 
-/** The result of a ping that could not be sent. */
+/** The result of a ping that was not sent: the member did not respond. */
 const UNREACHED = Promise.resolve(false);
 
 /** What all probes of a node share. */

@@ -71,15 +71,13 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
   }
 
   protected async work(): Promise<void> {
-    const isNewConnection = false;
     for (const nodeId of this.options.holder.hints.targets())
-      this.#deliver(nodeId, isNewConnection);
+      this.#deliver(nodeId, /* isNewConnection */ false);
   }
 
   /** Starts delivering to a node that has just reconnected. */
   onConnected(nodeId: string): void {
-    const isNewConnection = true;
-    this.#deliver(nodeId, isNewConnection);
+    this.#deliver(nodeId, /* isNewConnection */ true);
   }
 
   /** Stops all deliveries. Responses to records in flight may still arrive. */
@@ -128,6 +126,7 @@ class TargetDelivery {
     });
   }
 
+  /** Starts or resumes delivery. A new connection also resets the window and the count of keys. */
   start(isNewConnection: boolean): void {
     this.#awaitsRetry = false;
     if (isNewConnection) {
@@ -197,7 +196,8 @@ class TargetDelivery {
     if (this.options.shares?.(this.peer.nodeId, partitionOf(copy.keyHash)) === false) return true;
     const hasFailedAtTarget = copy.lastResponder !== holder;
     if (hasFailedAtTarget) return kind === 'refused' && !TRANSIENT_ERRORS.has(code);
-    // The local read failed. If the disk still accepts writes, the fault is in this record's block.
+    // The local read failed. If the disk still accepts writes, only this record's disk block is
+    // damaged.
     const isRecordDamaged = code === 'STORE_FAILED' && holder.problem === undefined;
     return isRecordDamaged || !TRANSIENT_ERRORS.has(code);
   }

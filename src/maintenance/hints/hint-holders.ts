@@ -13,8 +13,8 @@ import type { PickDeps } from '../maintenance-deps.js';
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
 const BATCH_DELAY_MS = 10;
 /**
- * The maximum bytes of keys in one request. Only one request is in flight per batch, so it must
- * carry a round trip's worth of keys.
+ * The maximum bytes of keys in one request. It is large because only one request is in flight per
+ * holder and target, so that request must carry all the keys that were queued during a round trip.
  */
 const MAX_REQUEST_BYTES = 1024 * 1024;
 const TIMEOUT_MS = 5_000;

@@ -4,6 +4,15 @@
 //
 // Seeds are addresses that are only asked where the members are. A member "accepts" this node by
 // responding to its handshake without a refusal.
+//
+// This node and each other member have an entry, with these fields:
+//
+// - `address` is in use, `listed` is from the agreed member list, and `given` is from the settings.
+// - `isUnconfirmed`: this node has moved, and the member has not accepted it since. In this node's
+//   own entry: it advertises its old address from a new place, and no member has accepted it since.
+// - `formerAddress`: where the member was before this node moved.
+// - `contacts` (own entry): the addresses in the settings when a member last accepted this node.
+// - `isApart` (own entry): this node and all other members got new addresses at the same time.
 
 import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -31,7 +40,7 @@ type AddressBookSettings = StartSettings & Pick<NodeSettings, 'seeds' | 'trustFo
  * original cluster. Hence these rules:
  *
  * - An address that has changed in the settings overrides the stored address.
- * - If the settings do not name n2, n1 opens no replication link to n2.
+ * - If the settings do not name n2, n1 does not connect to n2 as a replica.
  * - If only n1's own address is new in its settings, n1 may still query n2 as a seed, which has no
  *   effect on n2. If n2 has seen n1 go down, n1 trusts n2. n1 serves only once a member has
  *   accepted it.
@@ -53,6 +62,7 @@ export class AddressBook {
   private constructor(
     private readonly replica: LocalReplica,
     private readonly settings: AddressBookSettings,
+    /** The entries as they were last saved, in JSON. */
     private stored: string,
   ) {
     const hasNewIncarnation =
@@ -94,9 +104,9 @@ export class AddressBook {
     // The addresses in the member list do not count as familiar, because until the first membership
     // change, that list itself comes from the settings.
     const familiar = new Set([this.#self.address, ...former, ...(this.#self.contacts ?? [])]);
-    const contacts = this.#configuredAddresses;
-    if (contacts.some((address) => !familiar.has(address))) return [];
-    return former.filter((address) => !contacts.includes(address));
+    const configured = this.#configuredAddresses;
+    if (configured.some((address) => !familiar.has(address))) return [];
+    return former.filter((address) => !configured.includes(address));
   }
 
   /**
@@ -139,8 +149,8 @@ export class AddressBook {
     if (!this.#configuredAddresses.includes(seed)) {
       if (!this.fallbackSeeds.includes(seed)) return 'this node has already found its cluster';
       // The seed is at a member's former address. Trust it only if it has seen this node go down.
-      // Generation 0 means that it has not heard from this node since it restarted itself, for
-      // example because the cluster was stopped to copy its disks.
+      // Generation 0 means that the seed has not heard from this node since the seed's own restart,
+      // for example because the cluster was stopped to copy its disks.
       const aboutSelf = updates.find(({ nodeId }) => nodeId === node);
       const hasSeenSelfDown =
         aboutSelf !== undefined && aboutSelf.generation > 0 && aboutSelf.status !== 'alive';
@@ -218,6 +228,7 @@ export class AddressBook {
    */
   #save(): void {
     const text = JSON.stringify(this.#entries);
+    // A node whose settings have no `given` list keeps no addresses on disk.
     const storesAddresses = this.settings.given !== undefined;
     if (text === this.stored || !storesAddresses) return;
     this.stored = text;

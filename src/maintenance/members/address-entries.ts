@@ -1,6 +1,11 @@
 // The address book stores the network address of every node, including this one. This file defines
-// its entries, and updates them at startup from the node's settings. address-book.ts explains why
-// the rules are needed.
+// its entries, and updates them at startup from the node's settings.
+//
+// The rules protect against a *clone*: a node that was started on a copy of another node's folder,
+// and whose stored addresses lead to the original's cluster. A node that finds itself at a new
+// address may be a clone, so it distrusts those addresses until a member *accepts* it, by
+// responding to its introduction without a refusal. A *seed* is an address that is only asked where
+// the members are.
 
 import type { Member } from '../../core/cluster/placement.js';
 import { findAddress, NO_ADDRESS } from '../../core/members/addresses.js';
@@ -50,7 +55,11 @@ export interface SelfEntry extends Entry {
  */
 type Start = 'moved' | 'same' | 'first';
 
-/** Builds the entries at startup from the stored ones, the member list's nodes and the settings. */
+/**
+ * Builds the entries at startup from the stored ones (`json`), the member list's nodes and the
+ * settings. `hasNewIncarnation` means that the node is about to announce a data loss.
+ * `replacedAddresses` are the members' stored addresses that new settings have overridden.
+ */
 export function buildStartEntries(
   json: string,
   nodes: readonly Member[],
@@ -70,7 +79,8 @@ export function buildStartEntries(
   let areAllAddressesNew = members.some(({ id }) => id !== node);
   for (const [id, before] of stored.peers) {
     const entry = buildPeerEntry(start, before, findAddress(members, id));
-    // The former address becomes a fallback seed, which a new incarnation must not query.
+    // A member's former address is queried as a seed. A node with a new incarnation must not do
+    // that: its data loss would explain its missing writes, so the member could accept a clone.
     if (hasNewIncarnation) entry.formerAddress = undefined;
     if (start === 'same' && !before.isUnconfirmed && entry.address !== before.address)
       replacedAddresses.push(before.address);
@@ -79,13 +89,15 @@ export function buildStartEntries(
   }
 
   const hasMoved = start === 'moved';
+  // Whether this is the node's first start at this address, or no member has accepted it there.
   const isNewAtAddress =
     start !== 'same' || [...peers.values()].every((peer) => peer.isUnconfirmed);
   const self = {
     listed: address,
     address,
     listensAt,
-    // Older folders have no contacts, but the node's former address is often among its seeds.
+    // Folders of earlier releases have no `contacts`, but the node's former address is often among
+    // its seeds.
     contacts: stored.self?.contacts ?? (formerAddress ? [formerAddress] : []),
     isApart: (isNewAtAddress && areAllAddressesNew) || (!hasMoved && stored.self?.isApart),
     isUnconfirmed:
@@ -105,7 +117,8 @@ function parseEntries(
   const peers = new Map<string, PeerEntry>();
   for (const { id, address: listed } of nodes.filter((member) => member.id !== selfId)) {
     const entry = stored.get(id);
-    // In a folder from 0.4.0, a stored address is outdated if the listed address has changed.
+    // In a folder from 0.4.0, which has no entry for the node itself, a stored address is outdated
+    // if the listed address has changed.
     const address = entry && (self || entry.listed === listed) ? entry.address : listed;
     peers.set(id, { ...entry, listed, address });
   }
@@ -119,11 +132,13 @@ function classifyStart(
 ): Start {
   if (formerAddress && formerAddress !== address) return 'moved';
   if (self === undefined) return 'first';
+  // If no listening address was stored, it counts as unchanged.
   return (self.listensAt ?? listensAt) === listensAt ? 'same' : 'moved';
 }
 
 function buildPeerEntry(start: Start, before: PeerEntry, given: string | undefined): PeerEntry {
   const { listed } = before;
+  // The address in the settings wins only if it has changed since the last start.
   const latest = given === undefined || given === before.given ? before.address : given;
   if (start === 'moved') {
     // After a move, the stored address may lead a clone to the original cluster.

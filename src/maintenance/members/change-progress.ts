@@ -21,12 +21,14 @@ const NEEDED_FOR_MAJORITY_REASON =
 /** Returns the nodes that the change is still waiting for, each with the reason. */
 export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgress['waits'] {
   if (!layout.isChanging) return [];
+  // A node with nothing left to do reports an empty reason.
   const isReady = (id: string): boolean => reports.get(id)?.waitReason === '';
   const hasSwitched = layout.list.before !== undefined;
   // A node that is not serving reports no partition states.
   const isServing = (id: string): boolean => Boolean(reports.get(id)?.partitionStates.length);
-  // Wait for every node that was not declared dead. After the switch, also wait for a node that was
-  // declared dead but is serving again. That spares the node a rebuild.
+  // Wait for every node that the operator has not declared dead (`mustWaitFor`). After the switch,
+  // also wait for a node that was declared dead but is serving again. That spares the node a
+  // rebuild.
   const awaited = new Set(
     idsOf(layout.nodes).filter((id) => layout.mustWaitFor(id) || (hasSwitched && isServing(id))),
   );
@@ -58,12 +60,14 @@ export function buildChangeProgress(layout: Layout, reports: Reports): ChangePro
   const allReports = [...reports.values()];
   const partitionStates = allReports.flatMap((report) => report.partitionStates);
   const copied = allReports.reduce((sum, report) => sum + report.copied, 0);
-  // Estimate the total from the average size of the partitions that nodes serve, since keys are
-  // spread evenly by hash.
+  // Estimate the total from the average size of the partitions that nodes serve (state 'held'),
+  // since keys are spread evenly by hash.
   const servedPartitions = partitionStates.filter((state) => state === 'held').length;
+  // A report's `held` is the number of records in the partitions that its node serves.
   const recordsPerPartition =
     allReports.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);
-  // The partitions that nodes gain and must copy: 'ahead' before the switch, and unfilled after it.
+  // The partitions that nodes gain and must copy: their state is 'ahead' before the switch, and one
+  // of those for which `isUnfilled` is true after it.
   const gainedPartitions = partitionStates.filter(
     (state) => state === 'ahead' || isUnfilled(state),
   ).length;

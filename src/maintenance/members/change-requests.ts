@@ -50,7 +50,9 @@ import type { Reconfiguration } from './reconfiguration.js';
 import { messageOrRethrow } from './member-ports.js';
 import { ASSUME_PEER_CURRENT } from './list-exchange.js';
 
+/** The average pause between two proposals, and the interval of polls for a new node's address. */
 const PAUSE_MS = 100;
+const RESCUE_NONCE_BYTES = 8;
 /** A node that has just been started gets this long to announce itself. */
 const ANNOUNCE_WAIT_MS = 2_000;
 /**
@@ -76,13 +78,15 @@ export class ChangeRequests {
   ): Promise<MemberChangeStarted> {
     const { ports, exchange } = this.reconfiguration;
     const { nodeId, memberList } = ports.replica;
+    // `mustWaitFor` is false for a node that the current list already declares dead.
     const newlyDeclaredDead = requested.absent.filter((id) => memberList.layout.mustWaitFor(id));
     const isRunning = await Promise.all(
       newlyDeclaredDead.map(async (id) => {
         const peer = ports.peerOf(id);
         // Without a connection, only this node itself is known to be running.
         if (peer?.reachable !== true) return id === nodeId;
-        // Exchanging list versions serves as a ping.
+        // Exchanging list versions serves as a ping. `raw` is the connection without the check that
+        // the peer serves.
         const response = await exchange.sync(peer.raw, ASSUME_PEER_CURRENT, LIVENESS_TIMEOUT_MS);
         return !isReplicaFailure(response);
       }),
@@ -111,8 +115,10 @@ export class ChangeRequests {
     // A rescue always needs all survivors, even if it turns out below that no vote is needed.
     if (requested.kind === 'rescue') checkVoters(replica.memberList.layout, requested, unreachable);
     // The nonce distinguishes this rescue from any other, if the change is one.
-    const nonce = toHex(random.bytes(8));
-    // Cells cannot be planned without the zones that the new nodes report.
+    const nonce = toHex(random.bytes(RESCUE_NONCE_BYTES));
+    // Resolving fills in the addresses and zones of new nodes. A change of cells cannot be planned
+    // without the zones, so it is resolved now. Any other change is resolved after the checks
+    // below.
     const resolved = isCellChange(requested) ? await this.#resolveNewNodes(requested) : undefined;
     // `planMemberChange` returns the list to propose, or undefined if the current list already has
     // the change. It throws if the change is not allowed.
@@ -154,6 +160,8 @@ export class ChangeRequests {
       // An expected disk or peer error is ignored here, and the loop retries.
       await ballots.propose(layout, this.#withAddresses(nextList)).catch(messageOrRethrow);
       if (replica.memberList.layout !== layout) continue;
+      // Give up if the pause, which is random and up to 1.5 times `PAUSE_MS`, would end too close
+      // to the deadline.
       if (clock.monotonicMs() + 2 * PAUSE_MS >= deadlineMs) throw noQuorumError(layout);
       await sleep(timers, PAUSE_MS * (0.5 + random.fraction()));
     }
@@ -188,6 +196,7 @@ export class ChangeRequests {
       change: describeChange(layout.list),
       obstacle:
         layout.isChanging || !hasAllPartitions ? this.reconfiguration.report().waitReason : '',
+      // Only after a membership change: version 1 is the initial member list.
       needsSeeds: needsSeeds && version > 1 && members.length > 1,
     };
   }

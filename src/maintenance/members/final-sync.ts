@@ -79,6 +79,7 @@ export class FinalSync {
           !copied.has(candidate) && idsOf(layout.formerReplicasOf(candidate)).includes(id),
       );
       if (source === undefined || pending.length === 0) return;
+      // The partitions whose data the source reports that it has.
       const available = pending.filter((candidate) =>
         isSource(reports.get(id)?.partitionStates[candidate]),
       );
@@ -87,7 +88,8 @@ export class FinalSync {
       for (const partition of done) copied.add(partition);
       if (done.length < pending.length) unfinished.push(id);
     };
-    await untilAborted(forEachConcurrently(sources, layout.list.replication, copyFrom), signal);
+    const concurrency = layout.list.replication;
+    await untilAborted(forEachConcurrently(sources, concurrency, copyFrom), signal);
     // `isSynced` has two conditions. Every majority of the former replicas must include a copied
     // source. And every source that has the data must have been copied, unless it was declared
     // dead.
@@ -127,6 +129,7 @@ export class FinalSync {
     const result = await runExchange(ports, from, toPartitionSet(partitions), {
       deadlineMs: clock.monotonicMs() + COMPARE_TIMEOUT_MS,
       onlyPulls: true,
+      // Copy differences without waiting to confirm them, and compare full digests.
       recheckMs: 0,
       exact: true,
       signal,
@@ -161,6 +164,7 @@ export class FinalSync {
     const deadlineMs = this.ports.clock.monotonicMs() + KEY_TIMEOUT_MS;
     if (await this.#hasRecord(layout, difference, deadlineMs)) return true;
     const { key, header } = difference;
+    // The round's ballot must be above the version of the source's record.
     await this.ports.settle(key, encodeVersion(versionOf(header)), deadlineMs);
     return false;
   }

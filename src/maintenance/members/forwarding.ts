@@ -52,8 +52,9 @@ export class Forwarding {
     const { nodeId, changes } = this.ports.replica;
     this.#joiningByPartition = EVERY_PARTITION.map((partition) => {
       const replicas = idsOf(layout.replicasOf(partition));
-      const awaited = replicas.filter((id) => layout.mustWaitFor(id));
-      if (chooseCopySource(awaited, layout, partition) !== nodeId) return [];
+      // Only one replica forwards a partition, and never one that the operator has declared dead.
+      const candidates = replicas.filter((id) => layout.mustWaitFor(id));
+      if (chooseCopySource(candidates, layout, partition) !== nodeId) return [];
       return idsOf(layout.plannedReplicasOf(partition)).filter((id) => !replicas.includes(id));
     });
     // The replica calls these listeners after each batch of writes that it stores.
@@ -75,7 +76,7 @@ export class Forwarding {
         const call = buildCopyCall(key, keyHash, record, shared);
         this.#inFlightBytes += record.length + CALL_BYTES;
         // The slot comes back with the response, so it can carry the byte count to `#onApplied`.
-        peer.apply(call, record.length + CALL_BYTES);
+        peer.apply(call, /* slot */ record.length + CALL_BYTES);
       }
     }
   };

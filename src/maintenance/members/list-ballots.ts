@@ -43,17 +43,18 @@ export class ListBallots {
       wanted === undefined || wanted.version > list.version,
       'a proposed member list would reuse a version',
     );
-    // A rescue is a forced change without a majority. It needs the vote of every remaining member.
+    // A rescue is a forced change without a majority. It needs the vote of every member that it
+    // does not declare `lost`. A list records all rescues so far.
     const isRescue = wanted !== undefined && wanted.rescues.length > list.rescues.length;
     const voters = layout.voters.filter((id) => !isRescue || !wanted.lost.includes(id));
     const needed = isRescue ? voters.length : majority(voters.length);
     // This counter changes whenever a member is found to have lost its data.
-    const incarnationsVersion = replica.peerMemory.version;
+    const dataLossesBefore = replica.peerMemory.version;
     const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
     const runPhase = async (proposal?: MemberList): Promise<ListVotes[] | undefined> => {
       const granted = await this.#collectVotes(list, voters, needed, { ballot, proposal });
       // A member that has lost its data meanwhile may have forgotten a vote that was counted.
-      return replica.peerMemory.version === incarnationsVersion ? granted : undefined;
+      return replica.peerMemory.version === dataLossesBefore ? granted : undefined;
     };
     // Prepare phase: collect promises, which also report any list that a voter has accepted.
     const promises = await runPhase();
@@ -75,7 +76,7 @@ export class ListBallots {
    *
    * 1. The witnesses record this node's new incarnation, the id that changes with each data loss.
    * 2. They report their votes on the next list.
-   * 3. This node adopts those votes, and marks its partitions as `lacking`, to be copied back.
+   * 3. This node adopts those votes, and marks its partitions as lost, to be copied back.
    * 4. If no witness has accepted a next list, none was chosen, and this list is the newest.
    */
   async findNewest(): Promise<BlockedReason | undefined> {

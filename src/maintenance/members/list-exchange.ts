@@ -94,7 +94,8 @@ export class ListExchange {
   ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
     const { replica, clock, addressOf, certifiedMember, isConfirmedInOwnCluster } = this.ports;
     const from = replica.nodeId;
-    // A node that is not a member asks to be added, by sending its address.
+    // A node that is not a member asks to be added, by sending its address. If that is not known,
+    // it sends the address in its identity file (`certifiedMember`).
     const joinAddress = replica.memberList.layout.has(from)
       ? undefined
       : addressOf(from) || certifiedMember?.address;
@@ -136,9 +137,9 @@ export class ListExchange {
       ids.map(async (id) => {
         const peer = peerOf(id);
         if (peer?.raw.connected !== true || !layout.has(id)) return;
-        // Lists travel over the raw connection, even before the introduction. But only the
-        // introduction tells a node that its folder is an old copy. Until then, the node may report
-        // partitions whose data it lacks.
+        // Lists travel over `raw`, the connection that is usable even before the introduction. But
+        // only the introduction tells a node that its folder is an old copy. Until then, the node
+        // may report partitions whose data it lacks.
         const wasIntroduced = peer.connected;
         const deadNodeTimeoutMs = Math.min(
           DEAD_NODE_TIMEOUT_MS + 2 * (peer.roundTripMs ?? 0),
@@ -169,6 +170,7 @@ export class ListExchange {
     const clusterIdentity = replica.clusterIdentity.id;
     const request = { clusterIdentity, version: list.version, list, ...ballot };
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
+    // This node has no peer for itself, and calls its own replica.
     const response = await (other?.raw ?? replica).callRpc('list-vote', request, deadlineMs);
     if (isReplicaFailure(response)) return undefined;
     await this.#learnAndCheckCluster(response);
@@ -188,6 +190,7 @@ export class ListExchange {
       .map(({ nodeId }) => nodeId);
   }
 
+  /** Returns the fields that all messages share, with the list only if the peer's is older. */
   #buildMessage(peerVersion: number): MemberListMessage {
     const { replica } = this.ports;
     const { list } = replica.memberList.layout;
@@ -206,6 +209,7 @@ export class ListExchange {
   async #learnAndCheckCluster({ clusterIdentity, list }: MemberListMessage): Promise<boolean> {
     const { replica, log } = this.ports;
     const { id } = replica.clusterIdentity;
+    // `isNew` means that the data folder was empty, and 'refilling' that the node has lost data.
     const { isNew, state } = replica.servingState;
     const isSameCluster = id !== '' && id === clusterIdentity;
     // A node without data cannot check the identity, so it accepts a list from any sender.

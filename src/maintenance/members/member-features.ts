@@ -41,6 +41,7 @@ export class MemberFeatures {
     if (text === this.storedJson) return;
     this.storedJson = text;
     this.#savedFeatures = new Map(entries);
+    // `messageOrRethrow` swallows disk errors, and rethrows only bugs.
     this.replica.saveMeta(MEMBER_FEATURES_KEY, Buffer.from(text)).catch(messageOrRethrow);
   }
 
@@ -49,6 +50,7 @@ export class MemberFeatures {
    */
   #collect(): [string, readonly string[]][] {
     const { memberList, features } = this.replica;
+    // `has` leaves out the listed nodes that no longer take part in the cluster.
     const ids = idsOf(memberList.layout.nodes).filter((id) => memberList.layout.has(id));
     return ids.map((id) => [
       id,

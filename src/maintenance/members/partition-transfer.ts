@@ -7,7 +7,8 @@
 // - 'held': The node serves the partition.
 //
 // A 'lacking' partition, whose data the node has lost or missed, is filled in the same way. The
-// records of a partition in state 'none' are deleted (`purge`).
+// records of a partition in state 'none', of which the node is not a replica, are deleted
+// (`purge`).
 //
 // A *source* is a node that data is copied from. Its *report* lists its own state of each
 // partition. A `Layout` is a member list with its partition placement.
@@ -70,6 +71,7 @@ export class PartitionTransfer {
     const unfilled = memberList.partitions(isUnfilled);
     if (unfilled.length === 0) return undefined;
     await this.#dropDamaged(unfilled);
+    // Whether this node has lost or missed the data of any partition.
     const isLacking = memberList.states.includes('lacking');
     const allSources = [
       ...new Set(unfilled.flatMap((partition) => listSources(layout, partition, nodeId))),
@@ -117,7 +119,7 @@ export class PartitionTransfer {
         : problem;
     }
 
-    const rebuild = this.#createRebuild(layout, fillable, isLacking, signal);
+    const rebuild = this.#createRebuild(layout, fillable, /* bulkCopyIfEmpty */ isLacking, signal);
     const readSources: string[] = [];
     for (const id of candidates) {
       const source = peerOf(id);
@@ -126,6 +128,8 @@ export class PartitionTransfer {
         (partition) => canSupply(id, partition) && !done.includes(partition),
       );
       if (source === undefined || wanted.length === 0) continue;
+      // During a membership change, requests may be waiting for this copy, so its calls time out
+      // sooner.
       const from = isLacking ? source : this.#timeout.wrap(source, layout.list.version);
       // `copyFrom` copies the source's records, promises and tombstone GC horizons.
       const failure = await untilAborted(rebuild.copyFrom(from, toPartitionSet(wanted)), signal);
@@ -195,6 +199,7 @@ export class PartitionTransfer {
       async ([id, partitions]) => {
         if (problem !== undefined) return;
         const isBusy = this.#createBusyCheck(layout, id, reports);
+        // Parallel copies each pause longer, so that together they work about as much as one.
         const pace = isFirstPass
           ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * concurrentSources)
           : undefined;
@@ -223,6 +228,7 @@ export class PartitionTransfer {
     await this.#dropDamaged(released);
     for (const partition of released) {
       if (replica.trees.counts(partition).records === 0) continue;
+      // The sweep removes each record for which `drop` returns true, which here is every record.
       const drop = (): boolean => {
         invariant(
           !isSource(replica.memberList.states[partition]),
@@ -259,7 +265,8 @@ export class PartitionTransfer {
   async #dropDamaged(partitions: readonly number[]): Promise<void> {
     const { corruptKeys, sweeper } = this.ports.replica;
     for (const { key, keyHash } of corruptKeys) {
-      if (partitions.includes(partitionOf(keyHash))) await sweeper.repair(key, keyHash, undefined);
+      if (partitions.includes(partitionOf(keyHash)))
+        await sweeper.repair(key, keyHash, /* replacement */ undefined);
     }
   }
 

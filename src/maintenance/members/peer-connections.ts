@@ -1,4 +1,10 @@
 // Manages this node's connections to the other members, and the gossip that runs over them.
+//
+// - A connection is `reachable` once the member is known to belong to this cluster, and `connected`
+//   once the member also serves. Its `raw` form skips both checks, and its `announce` method
+//   repeats the introduction.
+// - A *clone* (in names, a "copy") is a process that runs on a copy of a member's data folder.
+// - A *seed* is an address that is only asked where the members are.
 
 import {
   emptyPartitionSet,
@@ -62,8 +68,8 @@ export class PeerConnections implements BackgroundComponent {
   readonly #claims: MemberClaims;
   readonly #sharedPartitions = new Map<string, PartitionSet>();
   /**
-   * Members that have received a final response to their introduction: either that this node is
-   * serving, or a permanent refusal.
+   * Members to whose introduction this node has responded either that it is serving, or with a
+   * refusal that only an operator can resolve.
    */
   readonly #notifiedIds = new Set<string>();
   /** The other members whose latest report was that their disk is full. */
@@ -350,6 +356,7 @@ export class PeerConnections implements BackgroundComponent {
     return (
       this.options.replica.servingState.state === 'serving' &&
       this.isConfirmedInOwnCluster(nodeId) &&
+      // Both counts include this node.
       accepting + 1 >= majority(this.others.length + 1)
     );
   }

@@ -9,7 +9,11 @@
 //
 // A `Layout` is a member list together with the partition placement that follows from it. List
 // version 1 is the initial list, and version 0 is a placeholder that only names the nodes to
-// contact.
+// contact. A *rescue* is a forced change that declares some members lost.
+//
+// A partition's state on this node is 'held' if the node serves it, 'ahead' if the node is copying
+// it before the switch, and *unfilled* if the node should serve it but must first copy data. For
+// the local replica, `connected` means that it is serving.
 
 import { isFilled, listSources } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
@@ -30,11 +34,15 @@ import { ListBallots } from './list-ballots.js';
 import { ListExchange, ASSUME_PEER_BEHIND } from './list-exchange.js';
 import { messageOrRethrow, type MemberPorts } from './member-ports.js';
 
-/** Poll often just after the list changes, because requests may be waiting for it. */
+/**
+ * The range of the pause while work is pending. It is short just after the list changes, because
+ * requests may be waiting for this node, and then grows.
+ */
 const MIN_PAUSE_MS = 10;
 const MAX_PAUSE_MS = 250;
+/** The pause while a loop has no pending work. */
 const POLL_MS = 1_000;
-/** Nothing is left to do until the node is woken. */
+/** The pause of a loop that has nothing to do until it is woken. */
 const IDLE_MS = 3_600_000;
 /**
  * Before the switch, a joining replica copies its partitions in repeated passes. It counts as
@@ -42,6 +50,10 @@ const IDLE_MS = 3_600_000;
  * last pass took.
  */
 const SHORT_PASS_MS = 500;
+/**
+ * A pass that takes more than this fraction of the previous pass's time also counts as caught up.
+ */
+const SLOW_PROGRESS_RATIO = 0.8;
 const DAMAGED: BlockedReason = { blocked: `it has damaged records; ${PERSISTENT_DAMAGE_ADVICE}` };
 const WORKING: BlockedReason = { blocked: 'it is copying records' };
 const STAGED: BlockedReason = {
@@ -71,6 +83,7 @@ export class Reconfiguration implements BackgroundComponent {
   readonly transfer: PartitionTransfer;
   /** After the switch, catches up with the former replicas. */
   readonly finalSync: FinalSync;
+  /** Before the switch, sends new writes to the joining replicas. */
   readonly forwarding: Forwarding;
   readonly #soleReplicaCheck: SoleReplicaCheck;
   readonly #wakeWork: WakeSignal;
@@ -123,6 +136,7 @@ export class Reconfiguration implements BackgroundComponent {
   changed(): void {
     const { layout } = this.ports.replica.memberList;
     if (layout === this.#layout) {
+      // During a change, the vote loop polls often anyway.
       if (!layout.isChanging) this.#wakeVote.raise();
       return;
     }
@@ -354,7 +368,7 @@ export class Reconfiguration implements BackgroundComponent {
     const passMs = clock.monotonicMs() - startedAtMs;
     // Under heavy writes or high latency, passes never get short, so also stop once a pass is less
     // than 20% faster than the previous one.
-    const isCaughtUp = passMs < SHORT_PASS_MS || passMs > 0.8 * this.#lastPassMs;
+    const isCaughtUp = passMs < SHORT_PASS_MS || passMs > SLOW_PROGRESS_RATIO * this.#lastPassMs;
     this.#lastPassMs = passMs;
     return isCaughtUp ? undefined : WORKING;
   }

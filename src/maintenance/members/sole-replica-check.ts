@@ -28,13 +28,15 @@ export class SoleReplicaCheck {
     const { memberList, sweeper, nodeId } = this.replica;
     const checked = this.#checked.get(signal) ?? new Set();
     this.#checked.set(signal, checked);
+    // 'held' means that this node has the partition's data, and serves it.
     const unchecked = memberList.partitions(
       (state, candidate) =>
         state === 'held' && !checked.has(candidate) && willBeSoleReplica(layout, candidate, nodeId),
     );
     try {
       for (const partition of unchecked) {
-        // If the records on disk differ from the hash tree, the trees are rebuilt from the disk.
+        // The sweep returns undefined if the hash trees are not ready. If any segments differ from
+        // the disk, the trees are rebuilt from the disk.
         const swept = await sweeper.sweep(partition, { isThrottled: true, signal });
         if (swept === undefined) return TREES_NOT_READY;
         if (swept.differing > 0) {

@@ -2,7 +2,8 @@
 //
 // Expired values are normally dropped when their partition's tombstone GC horizon, the version up
 // to which all replicas have agreed to drop tombstones, passes them. The horizon cannot advance
-// while a replica is down, so this pass replaces such values with small expiry tombstones instead.
+// while a replica is down, so this pass replaces such values with small tombstones instead, called
+// *expiry tombstones*.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { MemberGossipStatus } from '../../core/cluster/membership.js';
@@ -12,9 +13,10 @@ import type { PickDeps } from '../maintenance-deps.js';
 
 /**
  * A horizon can also stall with all replicas connected, for example because one is too full to
- * catch up. A horizon counts as stalled once it is this many runs of the pass behind.
+ * catch up. A horizon counts as stalled once it is this many runs of the pass behind. A partition
+ * whose replicas are all connected is also checked only once in this many runs.
  */
-const STALLED_ROUNDS = 5;
+const STALLED_RUNS = 5;
 const APPLY_TIMEOUT_MS = 10_000;
 /**
  * A feature that only release 0.6.0 and later have. The pass runs only if all members have it.
@@ -42,7 +44,7 @@ export interface ExpiryPassOptions extends PickDeps<
  * horizon is advancing.
  */
 export class ExpiryPass {
-  #rounds = 0;
+  #runs = 0;
 
   constructor(private readonly options: ExpiryPassOptions) {}
 
@@ -54,14 +56,14 @@ export class ExpiryPass {
     const { replica, placement, confirmedWallMs, allMembersHave, timing, log } = this.options;
     if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
     const { expired } = replica.horizons;
-    this.#rounds += 1;
+    this.#runs += 1;
     // Partitions with all replicas connected are checked rarely. Their replicas may be voting on a
     // new horizon, and replacing a value forces that vote to compare the replicas again.
-    const checksAllPartitions = this.#rounds % STALLED_ROUNDS === 0;
+    const checksAllPartitions = this.#runs % STALLED_RUNS === 0;
     // A horizon normally trails the clock by `horizonLagMs`. It would thus have dropped the values
-    // that expired before `dueMs`. If it has not even reached `overdueMs`, it has stalled.
+    // that expired before `dueMs`. If it has not even reached `stalledMs`, it has stalled.
     const dueMs = Math.min(replica.horizons.wallMs, confirmedWallMs()) - timing.horizonLagMs;
-    const overdueMs = dueMs - STALLED_ROUNDS * timing.horizonEveryMs;
+    const stalledMs = dueMs - STALLED_RUNS * timing.horizonEveryMs;
     const { members, preference } = placement();
     const absent = this.#findAbsentMembers();
     const replacedBefore = expired.replaced;
@@ -71,7 +73,7 @@ export class ExpiryPass {
       if (!replica.connected || !replica.memberList.serves(partition)) continue;
       const lacksReplica = memberIndexes.some((index) => absent.has(members[index]?.id ?? ''));
       if (!lacksReplica && !checksAllPartitions) continue;
-      const untilMs = lacksReplica ? dueMs : overdueMs;
+      const untilMs = lacksReplica ? dueMs : stalledMs;
       // `replace` turns the values that expired before `untilMs` into tombstones.
       await expired
         .replace({ partition, untilMs, apply: this.#storeTombstone, signal })
@@ -87,6 +89,7 @@ export class ExpiryPass {
     if (failures.length > 0) throw failures[0];
   }
 
+  /** Returns the members that are dead or disconnected. */
   #findAbsentMembers(): ReadonlySet<string> {
     const { memberStatuses, peerOf } = this.options;
     const absent = memberStatuses().filter(

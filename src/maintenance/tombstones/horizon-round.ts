@@ -1,6 +1,7 @@
 // The background task that drives tombstone GC. Each partition has a horizon, the version up to
 // which all its replicas have agreed to drop tombstones. `HorizonRounds` periodically picks a new
-// horizon, and a `HorizonRound` puts it to a vote:
+// horizon, and a `HorizonRound` puts it to a vote in each partition. These rounds and votes are not
+// those of Paxos:
 //
 // 1. `#planVotes` selects the partitions that need a vote.
 // 2. `vote.promise`: all replicas reject new writes at or below the horizon.
@@ -33,7 +34,10 @@ const MAX_CONCURRENT_VOTES = 16;
 /** How many times a partition is compared before it is left for the next round. */
 const MAX_COMPARISONS = 3;
 const COMPARISON_TIMEOUT_MS = 30_000;
-/** A busy replica is retried after one to two times this fraction of the anti-entropy interval. */
+/**
+ * A replica that is busy with another comparison is retried after one to two times this fraction of
+ * the anti-entropy interval.
+ */
 const BUSY_PAUSE_FRACTION = 0.05;
 const MAX_BUSY_ATTEMPTS = 20;
 const RPC_TIMEOUT_MS = 5_000;
@@ -42,7 +46,10 @@ const RPC_TIMEOUT_MS = 5_000;
  * the second one takes over, and so on.
  */
 const TAKEOVER_ROUNDS = 10;
-/** A replica's rank is its index in the partition's preference list. */
+/**
+ * A replica's rank is its index in the partition's preference list, the ordered list of its
+ * replicas.
+ */
 const FIRST_RANK = 0;
 
 /** The dependencies of all maintenance tasks, except two that a round does not use. */
@@ -117,7 +124,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     if (wallMs <= this.#lastHorizonMs) return EMPTY_REPORT;
     this.#lastHorizonMs = wallMs;
     // A version is a wall time, a counter and a writer id. This node's writer id makes the horizon
-    // unique.
+    // unique. The id is encoded as two 32-bit halves.
     const writer = Buffer.from(replica.writer, 'hex');
     const [writerHi, writerLo] = [writer.readUInt32BE(0), writer.readUInt32BE(4)];
     const horizon = encodeVersion({ wallMs, logical: 0, writerHi, writerLo });
@@ -170,7 +177,7 @@ class HorizonRound {
       const rank = ids.indexOf(replica.nodeId);
       if (rank < 0) continue;
       // The first replica runs the vote. A later one does so only to take over.
-      if (rank > FIRST_RANK && !this.#isOverdue(partition, rank)) continue;
+      if (rank > FIRST_RANK && !this.#isVoteDue(partition, rank)) continue;
       const replicas = ids.map(peerOf).filter((peer) => peer?.connected === true) as Peer[];
       if (replicas.length === ids.length) {
         votes.push(new HorizonVote(partition, this.horizon, replicas, clock, version));
@@ -178,7 +185,7 @@ class HorizonRound {
     }
     const unfinished = await this.#findUnfinished(votes);
     return votes.filter(
-      ({ partition }) => unfinished.has(partition) || this.#isOverdue(partition, FIRST_RANK),
+      ({ partition }) => unfinished.has(partition) || this.#isVoteDue(partition, FIRST_RANK),
     );
   }
 
@@ -187,7 +194,7 @@ class HorizonRound {
    * list has waited long enough to run the vote. Rank 0 waits only for `horizonLagMs`. Each further
    * rank waits `TAKEOVER_ROUNDS` rounds longer.
    */
-  #isOverdue(partition: number, rank: number): boolean {
+  #isVoteDue(partition: number, rank: number): boolean {
     const { replica, timing } = this.options;
     const takeoverMs = rank * TAKEOVER_ROUNDS * timing.horizonEveryMs;
     const untilMs = replica.horizons.wallMs - timing.horizonLagMs - takeoverMs;

@@ -17,7 +17,10 @@ for (let offset = 0; offset < TABLES.length; offset++) {
   TABLES[offset] = remainder;
 }
 
-/** Returns the remainder of the four bytes of `word` when `zeros` zero bytes follow them. */
+/**
+ * Returns the remainder of the four bytes of `word`, lowest first, when `zeros` zero bytes follow
+ * them.
+ */
 function computeRemainder(word: number, zeros: number): number {
   return (
     (TABLES[(zeros + 3) * 256 + (word & 0xff)] as number) ^
@@ -33,6 +36,7 @@ export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number
   // The CRC starts with all 32 bits set, and is inverted at the end.
   let crc = -1;
   let i = start;
+  // Take eight bytes at a time, as two little-endian words. Four bytes follow the first word.
   for (; i + 8 <= end; i += 8) {
     crc =
       computeRemainder(crc ^ words.getInt32(i, true), 4) ^

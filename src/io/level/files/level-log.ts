@@ -10,6 +10,7 @@ import { crc32c, maskCrc, findSingleByteErrors } from './crc32c.js';
 
 const BLOCK_BYTES = 32_768;
 const HEADER_BYTES = 7;
+const LENGTH_OFFSET = 4;
 const TYPE_OFFSET = 6;
 // The record types: a whole batch, or the first, a middle or the last piece of one.
 const FULL = 1;
@@ -87,7 +88,9 @@ function findIntactRecordEnd(log: Uint8Array, offset: number): number | undefine
 }
 
 function lengthAt(log: Uint8Array, offset: number): number {
-  return (log[offset + 4] as number) | ((log[offset + 5] as number) << 8);
+  return (
+    (log[offset + LENGTH_OFFSET] as number) | ((log[offset + LENGTH_OFFSET + 1] as number) << 8)
+  );
 }
 
 function checksumAt(log: Uint8Array, offset: number): number {
@@ -111,8 +114,8 @@ function isTornRecord(log: Uint8Array, offset: number): boolean {
   if (offset + HEADER_BYTES > log.length) return true;
   // Each batch is synced before the next begins, so only the last batch can be torn.
   if (hasBatchAfter(log, offset)) return false;
-  // The record is complete up to the end of the file. Only its length, which no checksum covers,
-  // is wrong.
+  // If the checksum matches the rest of the file, the record was fully written. Only its length,
+  // which no checksum covers, is damaged.
   if (hasValidChecksum(log, offset, log.length)) return false;
   const end = offset + HEADER_BYTES + lengthAt(log, offset);
   // No record is written across the end of a block, so this length is damaged.

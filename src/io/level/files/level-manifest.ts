@@ -70,7 +70,10 @@ export interface LiveFiles {
   readonly sequenceAtFlush: number;
 }
 
-/** The files of a usable manifest, or why it cannot be used. */
+/**
+ * The files of a usable manifest. Otherwise 'lost log' if a write-ahead log that the manifest needs
+ * was lost, or 'unusable' for any other damage.
+ */
 type ManifestState = LiveFiles | 'lost log' | 'unusable';
 
 class LostLogError extends StoreError {}
@@ -165,6 +168,7 @@ async function readManifestFiles(
     // The loss of all logs is tolerated here, because it has already been recorded as damage.
     return present.has(logNumber) || hasLostAllLogs(names);
   };
+  // The numbers of the tables that the store needs as of the current edit, but that do not exist.
   const missing = new Set<number>();
   // Find the longest prefix of edits after which all of the store's files exist.
   let usableEdits = 0;
@@ -176,11 +180,13 @@ async function readManifestFiles(
     log = firstLog ?? log;
     if (missing.size === 0 && isLogAccountedFor(log)) usableEdits = index + 1;
   }
-  // A power failure can undo the creation of only the newest log, because LevelDB syncs the folder
-  // with the edit that names a log before it starts the next.
+  // A missing log is harmless if a power failure undid its creation. That can happen only to the
+  // newest log, because LevelDB syncs the folder before it starts the next. So if a newer log
+  // exists, the missing one was lost.
   const isLogLost =
     log > 0 && !present.has(log) && filterLogs(names).some(({ number }) => number > log);
-  // If the manifest has an unreadable end, that may be what replaced the log.
+  // The loss is certain only if the whole manifest was read. An unreadable edit at its end may have
+  // replaced the log with a newer one.
   if (isLogLost && edits.at(-1)?.end === manifest.length)
     throw new LostLogError(
       'corrupt',

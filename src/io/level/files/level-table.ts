@@ -38,6 +38,7 @@ const MAX_SNAPPY_RATIO = 22;
 const MAX_VARINT_BYTES = 5;
 /** How much is read at once when adjacent blocks are verified. */
 const READ_BYTES = 1024 * 1024;
+/** A table is copied in pages of this size, so that an unreadable sector loses little data. */
 const PAGE_BYTES = 4096;
 
 export type KeyBounds = readonly [first: Uint8Array, last: Uint8Array];
@@ -78,19 +79,22 @@ export function measureOpenTable(path: string): Promise<number | undefined> {
   return withFile(path, 'r', async (file) => {
     const [metaindex, index] = (await readFooter(file)).indexes ?? [];
     if (metaindex === undefined || index === undefined) return undefined;
-    const [, filters] = verifyBlock(
+    const [, metaindexBytes] = verifyBlock(
       metaindex,
       await tryRead(file, metaindex.offset, metaindex.length),
     );
     const type = await tryRead(file, index.offset + index.length - TRAILER_BYTES, 1);
     // Snappy data begins with its uncompressed length.
     const start = await tryRead(file, index.offset, MAX_VARINT_BYTES);
-    if (filters === undefined || type === undefined || start === undefined) return undefined;
+    if (metaindexBytes === undefined || type === undefined || start === undefined) return undefined;
     const indexBytes =
       type[0] === SNAPPY
         ? Math.min(new FieldReader(start).readVarint(), MAX_SNAPPY_RATIO * index.length)
         : index.length;
-    return parseIndexBlock('filter', filters).reduce((sum, { length }) => sum + length, indexBytes);
+    return parseIndexBlock('filter', metaindexBytes).reduce(
+      (sum, { length }) => sum + length,
+      indexBytes,
+    );
   });
 }
 
@@ -370,7 +374,8 @@ export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
         continue;
       }
       // In kind 1, the upper three bits of `size` belong to the distance, and the lower three are
-      // the length minus four.
+      // the length minus four. In kinds 2 and 3, the distance follows in 2 or 4 bytes, and `size`
+      // is the length minus one.
       const distance =
         kind === 1 ? 256 * (size >>> 3) + reader.readUint(1) : reader.readUint(2 * kind - 2);
       const end = offset + (kind === 1 ? 4 + (size & 7) : 1 + size);

@@ -76,8 +76,8 @@ export function findCompactionStepEnd(listing: string, from: Uint8Array): Uint8A
  * Returns the total size of the tables in level 1 and deeper, which have few overwritten entries.
  */
 export function sumCompactedBytes(listing: string): number {
-  const sizesBelowLevel0 = parseTableSizes(listing.slice(listing.indexOf('\n--- level 1 ---')));
-  return [...sizesBelowLevel0.values()].reduce((sum, bytes) => sum + bytes, 0);
+  const sizesFromLevel1 = parseTableSizes(listing.slice(listing.indexOf('\n--- level 1 ---')));
+  return [...sizesFromLevel1.values()].reduce((sum, bytes) => sum + bytes, 0);
 }
 
 function unescapeKey(escaped: string): Uint8Array {

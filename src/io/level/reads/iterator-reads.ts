@@ -48,8 +48,11 @@ export function readByIterators(
   const reading = scheduler.runMany(keys.length, async (index) => {
     const iterator = iterators[index] as object;
     try {
+      // Read at most one `[key, value]` entry, and take its value.
       const value = (await binding.iterator_nextv(iterator, 1))[0]?.[1] as Uint8Array | undefined;
       const keyBytes = (keys[index] as Uint8Array).length;
+      // Until a full garbage collection, the binding retains the iterator, its two bounds (each a
+      // copy of the key) and the value. Reporting that memory gets it collected in time.
       recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (value?.length ?? 0));
       return value;
     } finally {

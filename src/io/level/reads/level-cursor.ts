@@ -14,8 +14,8 @@ import { NativeIterator, withSnapshot, type NativeSnapshot } from './native-iter
 
 /** The maximum number of bytes that a cursor reads at once, however many entries are requested. */
 const CURSOR_READ_BYTES = 256 * 1024;
-/** The binding allocates a slot of this size for each requested entry, whether or not it exists. */
-const SLOT_BYTES = 64;
+/** The binding allocates this much for each requested entry, whether or not it exists. */
+const BYTES_PER_REQUESTED_ENTRY = 64;
 /**
  * Most ranges are short, so the first read requests at most this many entries. Each further read
  * may request `READ_GROWTH` times as many.
@@ -63,7 +63,7 @@ export class LevelCursor implements StoreCursor {
    * and reports the error only when the iterator reaches the end of its range.
    */
   #areErrorsChecked = true;
-  /** The most entries that one read has requested. The binding retains a slot for each. */
+  /** The most entries that one read has requested. The binding retains memory for each. */
   #maxReadEntries = 0;
   /** The size of the last read, whose data the binding retains. */
   #lastReadBytes = 0;
@@ -121,7 +121,9 @@ export class LevelCursor implements StoreCursor {
     } finally {
       // Only a full garbage collection frees the binding's memory. Report the amount, so that a
       // collection is triggered in time.
-      recordNativeGarbage(ITERATOR_BYTES + this.#maxReadEntries * SLOT_BYTES + this.#lastReadBytes);
+      recordNativeGarbage(
+        ITERATOR_BYTES + this.#maxReadEntries * BYTES_PER_REQUESTED_ENTRY + this.#lastReadBytes,
+      );
       this.#areErrorsChecked = true;
       this.#maxReadEntries = this.#lastReadBytes = 0;
       await this.#iterator.close();
@@ -131,7 +133,8 @@ export class LevelCursor implements StoreCursor {
 
   /** Throws any pending read error, and frees the data of the last read unless it is small. */
   async #endIterator(): Promise<void> {
-    if (!(await abortIterator(this.#iterator))) {
+    const hadEnded = !(await abortIterator(this.#iterator));
+    if (hadEnded) {
       if (this.#lastReadBytes <= MAX_RETAINED_BYTES) return;
       // After the end of the range, only a seek lets another read reach the binding.
       this.#iterator.seek(this.#lastKey ?? this.#range.gte);
@@ -163,6 +166,8 @@ export class LevelCursor implements StoreCursor {
  * A view of the database as it was when the view was created. All of its cursors share one
  * iterator, so their reads run one at a time. Once that iterator has passed a damaged block, all
  * further reads fail.
+ *
+ * Its cursors may read only below the key `end`, which must not exist.
  */
 export class LevelView implements StoreView {
   readonly #iterator: NativeIterator;
@@ -173,7 +178,8 @@ export class LevelView implements StoreView {
     private readonly runRead: RunRead = (read) => read(),
     private readonly end: Uint8Array = LAST_KEY,
   ) {
-    // The range includes `end`. A seek outside of it would walk back from the end of the store.
+    // `checkReadErrors` seeks to `end`, so the range includes it. A seek outside the range would
+    // walk back from the end of the store.
     const all = { gte: FIRST_KEY, lt: keyAfter(end) };
     this.#iterator = withSnapshot(database, (snapshot) => createIterator(snapshot, all, 'view'));
   }
@@ -250,8 +256,9 @@ async function checkReadErrors(iterator: NativeIterator, end: Uint8Array): Promi
 }
 
 /**
- * Like {@link checkReadErrors}, but does not move the iterator, and leaves it unusable. Returns
- * false if it had already reached the end of its range, and so had reported its errors.
+ * Aborts the iterator and reads once more, which throws any pending read error and frees the data
+ * of the last read. Returns false if the iterator had already reached the end of its range. It had
+ * then reported its errors, but the data is not freed.
  */
 async function abortIterator(iterator: NativeIterator): Promise<boolean> {
   iterator.abort();

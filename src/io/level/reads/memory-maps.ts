@@ -15,7 +15,9 @@ import { formatFileName } from '../files/level-files.js';
 import { TABLE_MAGIC, UNCOMPRESSED } from '../files/level-table.js';
 
 const MAPS = 1_000;
-const TABLE_NUMBERS = Array.from({ length: MAPS }, (_, index) => index + 2);
+/** LevelDB numbers all its files in one sequence, and number 1 is the manifest. */
+const FIRST_TABLE_NUMBER = 2;
+const TABLE_NUMBERS = Array.from({ length: MAPS }, (_, index) => FIRST_TABLE_NUMBER + index);
 /** LevelDB never compacts its last level. */
 const LAST_LEVEL = 6;
 
@@ -77,19 +79,28 @@ function encodeEmptyTable(): Buffer {
   // One restart point, at offset 0.
   const contents = [0, 0, 0, 0, 1, 0, 0, 0];
   const block = Buffer.of(...contents, UNCOMPRESSED);
+  // The footer: 40 bytes with the offset and length of the metaindex and of the index, then the
+  // magic number.
   const handles = Buffer.alloc(40);
   handles.set([0, contents.length, 0, contents.length]);
   return Buffer.concat([block, encodeChecksum(block), handles, TABLE_MAGIC]);
 }
 
-/** One edit (see level-manifest.ts) in one log record (see level-log.ts). */
+/**
+ * A manifest that lists all the tables. It is one log record (checksum, length, type and data),
+ * whose data is a series of tags, each followed by its fields.
+ */
 function encodeManifest(tableBytes: number): Buffer {
-  const [fullRecord, firstLog, nextFile, lastSequence, newTable] = [1, 2, 3, 4, 7];
-  const edit = [firstLog, 0, nextFile, ...encodeVarint(MAPS + 2), lastSequence, 0];
+  // LevelDB's codes for an unsplit record, and for the tags (db/version_edit.cc).
+  const fullRecord = 1;
+  const [firstLog, nextFile, lastSequence, newTable] = [2, 3, 4, 7];
+  const edit = [firstLog, 0, nextFile, ...encodeVarint(FIRST_TABLE_NUMBER + MAPS), lastSequence, 0];
   for (const number of TABLE_NUMBERS) {
-    // Tables of one level must not overlap, so each claims its number as its only key.
+    // Tables of one level must not overlap, so each claims its number as its only key. The eight
+    // zeros are the type and sequence number that LevelDB appends to every key.
     const key = [number >> 8, number & 0xff, 0, 0, 0, 0, 0, 0, 0, 0];
     edit.push(newTable, LAST_LEVEL, ...encodeVarint(number), tableBytes);
+    // The table's first and last key.
     edit.push(key.length, ...key, key.length, ...key);
   }
   const record = Buffer.concat([Buffer.of(fullRecord), Buffer.from(edit)]);

@@ -1,7 +1,7 @@
 import { systemClock, type Clock } from '../../ports/clock.js';
 import { sleep, systemTimers, type Timers } from '../../ports/timers.js';
 
-/** Starts the next read of a call, and returns whether more are left. */
+/** Starts the next read of one `runMany`, and returns whether more are left. */
 type StartNextRead = () => boolean;
 
 /**
@@ -25,7 +25,7 @@ export class ReadScheduler {
   /** Runs `read`, which may use one thread and must not throw synchronously. */
   run<T>(read: () => Promise<T>): Promise<T> {
     if (this.#waiting.length > 0 || this.#running >= this.maxReads())
-      return this.runMany(1, read).then(([result]) => result as T);
+      return this.runMany(/* count */ 1, read).then(([result]) => result as T);
     this.#running += 1;
     const reading = read();
     const onEnded = (): void => {
@@ -52,7 +52,8 @@ export class ReadScheduler {
       this.#waiting.push(() => {
         const reading = read(reads.length);
         reading.then(onEnded, onEnded);
-        return reads.push(reading) < count;
+        reads.push(reading);
+        return reads.length < count;
       });
     });
     this.#unfinished.push(done);

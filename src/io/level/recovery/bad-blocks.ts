@@ -156,6 +156,7 @@ export async function readEntryRuns(path: string, bad: TableBlock): Promise<Entr
   // an offset is tried.
   return [stored, table.uncompress(stored).plain].flatMap((plain) => {
     const starts = new Set([0]);
+    // The last word is the count, so there is one more word than restart points.
     for (let i = 1; i <= MAX_RESTARTS + 1 && 4 * i <= plain.length; i++)
       starts.add(plain.readUInt32LE(plain.length - 4 * i));
     return Array.from(starts, (start) => parseEntryRun(plain, start));

@@ -17,15 +17,19 @@ import { parseTables, parseTableSizes, type LevelTable } from '../files/table-li
 // bytes as data, or crash on them.
 //
 // A small store is checked before it is opened. That would delay a large store too long, so it is
-// checked while the node serves and loads its key index. If that check finds damage, or the process
-// dies before it finishes, the next start checks the store before opening it.
+// checked while the node serves and loads its key index. That is the *deferred check*.
+//
+// A *marker file* makes the next start check even a large store before opening it. The file is
+// written when the deferred check begins, so that a crash leaves it behind, and when any check
+// finds damage. It is removed when the deferred check finishes or the store closes, unless damage
+// is known or suspected.
 
 /**
  * The largest store that is always checked before opening. Checking it takes about half a second.
  */
 const SMALL_STORE_BYTES = 256 * 1024 * 1024;
-/** A file with this name marks a store whose check has found damage or has not finished. */
-const SUSPECT_MARKER_NAME = 'check-tables';
+/** The name of the marker file. */
+const MARKER_NAME = 'check-tables';
 /** LevelDB's I/O errors name their file. */
 const TABLE_IN_ERROR = /(\d+)\.ldb: /;
 
@@ -40,7 +44,7 @@ export async function checkBeforeOpening(
 ): Promise<boolean> {
   const bytes = await sumFileSizes(folder, tables);
   if (bytes > SMALL_STORE_BYTES) {
-    if ((await readFileSize(join(folder, SUSPECT_MARKER_NAME))) === undefined) return false;
+    if ((await readFileSize(join(folder, MARKER_NAME))) === undefined) return false;
     log.info(
       { event: 'disk.checking', bytes },
       'checking all tables, because the last run found damage or may have crashed because of it; the node starts serving afterward',
@@ -50,7 +54,7 @@ export async function checkBeforeOpening(
     const damage = await checkTable(folder, name);
     if (damage !== undefined) throw new StoreError('corrupt', damage);
   }
-  await markSuspect(folder, false);
+  await setMarker(folder, /* isPresent */ false);
   return true;
 }
 
@@ -58,38 +62,55 @@ export interface TableCheckerDeps {
   readonly folder: string;
   /** Returns LevelDB's listing of its tables. Throws if the store is closed. */
   readonly listing: () => string;
-  /** A routine check awaits such a pause before each read, so that requests get the disk first. */
+  /** Returns a function that a check awaits before each disk read, so that requests go first. */
   readonly createPause: () => () => Promise<unknown>;
+  /** Called when a check finds a damaged table. */
   readonly onDamage: (reason: string) => void;
 }
 
 /** Checks the tables of an open store. */
 export class TableChecker {
-  /** The tables that the check at startup has yet to read, with the lowest first key last. */
+  /**
+   * The tables that the deferred check has yet to read, by descending first key. The last is next.
+   */
   #unchecked: LevelTable[] = [];
-  /** The running checks by what they cover. Many reads may hit the same damage, and share one. */
+  /**
+   * The running checks, by a name for their tables. Reads that hit the same damage share a check.
+   */
   readonly #running = new Map<string, Promise<void>>();
-  #isSuspect = false;
+  /**
+   * Whether the marker file must stay. True once a check has found damage, and also from the time
+   * that LevelDB reports corruption until a check of all tables has found none.
+   */
+  #mustKeepMarker = false;
+  /** Whether a check has found a damaged table. It is never reset. */
   #hasFoundDamage = false;
   #isStopped = false;
 
   constructor(private readonly deps: TableCheckerDeps) {}
 
-  /** Leaves the check at startup to {@link checkNext}. */
+  /** Begins the deferred check. The caller must then advance it with {@link checkNext}. */
   async deferStartupCheck(): Promise<void> {
     this.#unchecked = parseTables(this.deps.listing()).sort((a, b) =>
       compareKeys(b.first, a.first),
     );
-    await markSuspect(this.deps.folder, true);
+    await setMarker(this.deps.folder, /* isPresent */ true);
   }
 
-  /** See `Store.checkNextFile`. */
+  /**
+   * Checks the next table of the deferred check, in key order, and returns true. Returns false if
+   * no table is left, or if the next table begins after the key `upTo`. Rejects if the table is
+   * damaged.
+   *
+   * A scan of the store passes its position as `upTo`, so that the scan and the check read the same
+   * tables at about the same time, and share the page cache.
+   */
   async checkNext(upTo?: Uint8Array): Promise<boolean> {
     const table = this.#unchecked.at(-1);
     if (table === undefined || (upTo && compareKeys(table.first, upTo) > 0)) return false;
     await this.#check(`table ${table.number}`, () => [table.number], this.deps.createPause());
     this.#unchecked = this.#unchecked.filter((other) => other !== table);
-    if (this.#unchecked.length === 0) await markSuspect(this.deps.folder, this.#isSuspect);
+    if (this.#unchecked.length === 0) await setMarker(this.deps.folder, this.#mustKeepMarker);
     return true;
   }
 
@@ -107,18 +128,20 @@ export class TableChecker {
 
   /** Starts looking for the damage behind a failed read or compaction. */
   investigate({ reason, message }: StoreError): void {
-    const named = Number(TABLE_IN_ERROR.exec(message)?.[1]);
+    const tableNumber = Number(TABLE_IN_ERROR.exec(message)?.[1]);
     if (reason === 'corrupt') {
-      // A failed compaction makes the replica reopen the store, which ends this check early.
-      this.#isSuspect = true;
-      this.checkSlice(0, 1).then(
-        () => (this.#isSuspect = this.#hasFoundDamage),
+      // Check all tables. If a compaction has failed, the replica reopens the store, which ends the
+      // check early. The marker file then stays, so that the next open checks them.
+      this.#mustKeepMarker = true;
+      this.checkSlice(/* slice */ 0, /* sliceCount */ 1).then(
+        () => (this.#mustKeepMarker = this.#hasFoundDamage),
         () => {},
       );
-    } else if (reason === 'failed' && named > 0) {
-      // The unfinished output of a compaction is not listed, and is no damage.
-      const list = () => this.#listTables().filter((number) => number === named);
-      this.#check(`table ${named}`, list).catch(() => {});
+    } else if (reason === 'failed' && tableNumber > 0) {
+      // Check the table that the error names, but only if it is part of the store. The unfinished
+      // output of a compaction is not, and must not count as damage.
+      const list = () => this.#listTables().filter((number) => number === tableNumber);
+      this.#check(`table ${tableNumber}`, list).catch(() => {});
     }
   }
 
@@ -127,14 +150,17 @@ export class TableChecker {
     this.#isStopped = true;
     this.#unchecked = [];
     await Promise.allSettled(this.#running.values());
-    await markSuspect(this.deps.folder, this.#isSuspect);
+    await setMarker(this.deps.folder, this.#mustKeepMarker);
   }
 
   #listTables(): number[] {
     return [...parseTableSizes(this.deps.listing()).keys()];
   }
 
-  /** Rejects with a StoreError at the first damaged table. */
+  /**
+   * Checks the tables whose file numbers `list` returns, or joins the running check with this
+   * `name`. Rejects with a StoreError at the first damaged table.
+   */
   #check(name: string, list: () => number[], pause?: () => Promise<unknown>): Promise<void> {
     const { folder, onDamage } = this.deps;
     const checking =
@@ -144,8 +170,8 @@ export class TableChecker {
           if (this.#isStopped) throw new StoreError('failed', 'the store is closed');
           const damage = await checkTable(folder, formatFileName(number, 'ldb'), pause);
           if (damage === undefined) continue;
-          this.#isSuspect = this.#hasFoundDamage = true;
-          await markSuspect(folder, true);
+          this.#mustKeepMarker = this.#hasFoundDamage = true;
+          await setMarker(folder, /* isPresent */ true);
           onDamage(damage);
           throw new StoreError('corrupt', damage);
         }
@@ -173,8 +199,8 @@ async function checkTable(
   }
 }
 
-/** Sets whether the next start must check all tables before opening. Write errors are ignored. */
-async function markSuspect(folder: string, isSuspect: boolean): Promise<void> {
-  const path = join(folder, SUSPECT_MARKER_NAME);
-  await (isSuspect ? writeFile(path, '') : rm(path, { force: true })).catch(() => {});
+/** Writes or removes the marker file. Write errors are ignored. */
+async function setMarker(folder: string, isPresent: boolean): Promise<void> {
+  const path = join(folder, MARKER_NAME);
+  await (isPresent ? writeFile(path, '') : rm(path, { force: true })).catch(() => {});
 }

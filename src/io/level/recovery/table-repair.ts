@@ -139,7 +139,8 @@ async function readPlan(folder: string): Promise<RepairPlan> {
 
 /**
  * Creates the reader with which the replica inspects the damaged store. Opening a store turns its
- * logs into tables, so the tables contain all keys.
+ * logs into tables, so the tables contain all keys. The reader's `get` returns 'lost' if the key's
+ * entry may be in a bad block.
  */
 function createDamageReader(folder: string, database: Database): Omit<StoreDamage, 'blocks'> {
   // Repeat until no compaction has changed the tables between listing them and pinning them.

@@ -107,7 +107,8 @@ async function rewriteSplitKeys(folder: string, database: Database): Promise<voi
   try {
     const ranges = await readTableRanges(folder);
     const lastKeys = new Set(ranges.map(([, last]) => last.toString('hex')));
-    // The view reads with an iterator, so it finds the key's true state.
+    // `key` is the first key of a table. The view reads with an iterator, so it finds the key's
+    // true state.
     for (const [key] of ranges) {
       const [entry] = await view.cursor({ gte: key, lt: keyAfter(key) }).next(1);
       if (entry === undefined) await database.del(key, SYNC);

@@ -22,16 +22,23 @@ export async function inspectLogs(folder: string): Promise<Verdict> {
   const names = await readdir(folder);
   if (hasLostAllLogs(names)) return 'damaged';
   const files = names.includes('CURRENT') ? await inspectManifest(folder) : 'unusable';
+  // The manifest needs a log that is missing.
   if (files === 'lost log') return 'damaged';
-  // Opening the store will report what is wrong with the manifest.
-  if (files === 'unusable') return inspectInOrder(folder, filterLogs(names), Infinity);
+  // Opening the store will report what is wrong with the manifest. Without it, the first sequence
+  // number is unknown, so the first log may begin with any.
+  if (files === 'unusable')
+    return inspectInOrder(folder, filterLogs(names), /* lastSequence */ Infinity);
   return inspectInOrder(folder, await findLogsToReplay(folder, files), files.sequenceAtFlush);
 }
 
 /**
- * Only the last nonempty log may be torn, because LevelDB finishes a log before it starts the next.
- * No sequence number above `lastSequence` may be skipped: only a failed write skips numbers, and
- * the store is reopened before any further write.
+ * Checks the logs, oldest first. LevelDB gives each write a sequence number, and `lastSequence` is
+ * the number after which the logs must continue.
+ *
+ * - Only the last nonempty log may be torn (end in an incomplete write), because LevelDB finishes a
+ *   log before it starts the next.
+ * - No sequence number may be skipped. Only a failed write skips numbers, and the store is reopened
+ *   before any further write.
  */
 async function inspectInOrder(
   folder: string,
@@ -51,6 +58,7 @@ async function inspectInOrder(
       if (first > nextSequence) return 'damaged';
       nextSequence = last + 1;
     }
+    // After its last batch, the generator returns the condition of the log.
     if (step.value === 'damaged') return 'damaged';
     isTorn = step.value === 'torn';
   }

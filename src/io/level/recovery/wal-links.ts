@@ -85,10 +85,15 @@ export async function findLogsToReplay(folder: string, files: LiveFiles): Promis
 }
 
 interface LinkComparison {
+  /** The names of all files in the folder. */
   readonly names: string[];
   readonly logs: NumberedFile[];
   readonly links: NumberedFile[];
-  /** Whether the links match the logs, are needed to restore them, or must be replaced. */
+  /**
+   * - `current`: the links match the logs.
+   * - `needed`: LevelDB has deleted a log, which must be restored from its link.
+   * - `outdated`: the links are missing or from before later writes, and must be replaced.
+   */
   readonly linkState: 'current' | 'needed' | 'outdated';
 }
 
@@ -141,9 +146,9 @@ export async function removeLogLinks(folder: string): Promise<void> {
  * highest number in the linked logs, or the manifest's number in the link names. The manifest can
  * be ahead of the logs, because a failed write also consumes sequence numbers.
  */
-async function readLastSequence(folder: string, logs: readonly NumberedFile[]): Promise<number> {
+async function readLastSequence(folder: string, links: readonly NumberedFile[]): Promise<number> {
   let last = 0;
-  for (const { name } of logs) {
+  for (const { name } of links) {
     last = Math.max(last, Number(LINK_NAME.exec(name)?.[1]));
     for (const batch of parseLog(await readFile(join(folder, name))))
       last = Math.max(last, readSequences(batch).last);
