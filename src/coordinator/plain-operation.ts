@@ -52,9 +52,10 @@ export abstract class PlainOperation extends InFlightRequest {
   }
 
   /**
-   * Subclasses must not count a response once this is true. Before a replica replaces a corrupt
-   * record, it waits for the deadlines of the calls that it has served. It then assumes that no
-   * quorum can still be formed with its earlier responses.
+   * Subclasses must not count a response once this is true, because the repair of corrupt records
+   * relies on that. A replica whose record is corrupt may have lost a write that it acknowledged.
+   * It waits for the deadlines of the calls that it has served, and then assumes that no request
+   * can still count those acknowledgements.
    */
   protected get isPastDeadline(): boolean {
     return this.context.clock.monotonicMs() >= this.deadlineMs;
@@ -74,7 +75,10 @@ export abstract class PlainOperation extends InFlightRequest {
     discardEarlierIncarnations(context.incarnations, since, peers, responses, tally, isCounted);
   }
 
-  /** Responds with an error that explains why the consistency level was not met. */
+  /**
+   * Responds with an error that explains why the consistency level was not met. An `outcome` of
+   * `none` tells the client that the request had no effect.
+   */
   protected fail(code: ErrorCode, outcome: Outcome = 'none'): void {
     if (this.isInFlight) this.context.inFlight.remove(this);
     const receipt = this.buildReceipt();

@@ -15,6 +15,8 @@ import type { CallSignal } from './cancellation.js';
 export const SMALL_BYTES = 1024;
 /** Work also never waits if its connection would hold at most this many bytes in total. */
 export const CONNECTION_ALLOWANCE_BYTES = 64 * 1024;
+/** To avoid repeating a read, a connection may buffer up to this many times its limit. */
+const KEPT_RESPONSES_FACTOR = 4;
 
 /** A callback that starts waiting work. It must `charge` that work's bytes before it returns. */
 export type ByteClaim = () => void;
@@ -64,8 +66,8 @@ export class ByteBudget {
   }
 
   /**
-   * Whether buffers are over half full. To delay evictions, each connection then transfers one
-   * value at a time.
+   * Whether buffers are over half full. To delay evictions, each connection's limit then drops to
+   * `CONNECTION_ALLOWANCE_BYTES`, so that it transfers one large value at a time.
    */
   get isUnderPressure(): boolean {
     return 2 * this.bufferBytes > this.limits.bufferBytes;
@@ -141,13 +143,13 @@ export class ByteAccount {
   /**
    * Whether a read's response, whose size was not known in advance, may be kept. If not, the caller
    * discards the response, waits for capacity, and reads again. A second read is costly, so the
-   * connection may first buffer up to four times its limit, unless buffers are under pressure.
+   * connection may first buffer more than its limit, unless buffers are under pressure.
    */
   canKeep(bytes: number): boolean {
     const { isUnderPressure, limits } = this.budget;
     return (
       this.hasCapacityFor(bytes) ||
-      (!isUnderPressure && this.bufferBytes < 4 * limits.connectionBytes)
+      (!isUnderPressure && this.bufferBytes < KEPT_RESPONSES_FACTOR * limits.connectionBytes)
     );
   }
 

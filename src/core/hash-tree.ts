@@ -22,8 +22,8 @@ export function digestBytes(wide: boolean): number {
 }
 
 /**
- * Returns the segment of a key: bits 13 to 23 of its `hash32` or `hashKey`, which agree in those
- * bits.
+ * Returns the segment of a key: bits 13 to 23 of its hash, just below the eight bits that select
+ * the partition. The key's `hash32` and `hashKey` agree in those bits, so either may be passed.
  */
 export function segmentOf(keyHash: number): number {
   return (keyHash >>> 13) & (SEGMENTS - 1);
@@ -49,7 +49,7 @@ export class HashTree {
   /** Two 32-bit words for each digest: first the root, then the groups, then the segments. */
   readonly #words = new Uint32Array(2 * (FIRST_SEGMENT + SEGMENTS));
   /** Whether segments have changed since the groups were computed. */
-  #isStale = false;
+  #areGroupsStale = false;
 
   get sizeBytes(): number {
     return this.#words.byteLength;
@@ -72,7 +72,7 @@ export class HashTree {
     );
   }
 
-  /** Sets the digest of a segment to the one at `offset` in `digests`. */
+  /** Loads the digest of a segment into this tree, from `offset` in `digests`. */
   readSegment(segment: number, digests: Uint8Array, offset: number): void {
     this.#setSegment(segment, readI32(digests, offset), readI32(digests, offset + 4));
   }
@@ -118,7 +118,7 @@ export class HashTree {
   #toggle(segment: number, hi: number, lo: number): void {
     this.#toggleOne(0, hi, lo);
     this.#toggleOne(FIRST_SEGMENT + segment, hi, lo);
-    this.#isStale = true;
+    this.#areGroupsStale = true;
   }
 
   #toggleOne(node: number, hi: number, lo: number): void {
@@ -129,8 +129,8 @@ export class HashTree {
   }
 
   #computeGroups(): void {
-    if (!this.#isStale) return;
-    this.#isStale = false;
+    if (!this.#areGroupsStale) return;
+    this.#areGroupsStale = false;
     const words = this.#words;
     words.fill(0, 2 * FIRST_GROUP, 2 * FIRST_SEGMENT);
     for (let segment = 0; segment < SEGMENTS; segment++) {
@@ -160,6 +160,6 @@ export function combineDigests(partitions: PartitionSet, digests: Uint8Array): U
     for (let i = 0; i < TREE_DIGEST_BYTES; i++) numbered[to++] = digests[from++] as number;
   }
   const combined = new Uint8Array(TREE_DIGEST_BYTES);
-  writeHash64(numbered, 0, 0, combined, 0);
+  writeHash64(numbered, /* from */ 0, /* seed */ 0, combined, /* offset */ 0);
   return combined;
 }

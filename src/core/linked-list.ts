@@ -39,6 +39,7 @@ export class LinkedList<T> {
 
   #remove(entry: Entry<T>): void {
     const { previous, next } = entry;
+    // The entry was already removed.
     if (previous === undefined && this.#first !== entry) return;
     if (previous === undefined) this.#first = next;
     else previous.next = next;

@@ -7,7 +7,7 @@ const MIB = 1024 * 1024;
 
 export const MIN_MEMORY_BYTES = 192 * MIB;
 export const MAX_MEMORY_BYTES = 64 * 1024 * MIB;
-/** Enough to index about 15 million keys. */
+/** The largest budget that a node takes by default. It can index about 15 million keys. */
 const MAX_DEFAULT_BYTES = 1536 * MIB;
 
 /**
@@ -32,7 +32,7 @@ const GOOD_WRITE_BUFFER_BYTES = 16 * MIB;
 const MAX_WRITE_BUFFER_BYTES = 64 * MIB;
 const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
 export const BLOCK_CACHE_SHARDS = 16;
-/** At this size, each shard holds a 1 MiB value beside small blocks. */
+/** At this size, each shard of the block cache holds a 1 MiB value beside small blocks. */
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** The memory of one key in the key index. */
 export const INDEX_BYTES_PER_KEY = 50;
@@ -42,8 +42,9 @@ const MIN_INDEX_BYTES = 2 * MIB;
 const GROWTH_FACTOR = 1.25;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
 const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
+/** The limit for the cache of the records that this node's Paxos rounds have chosen. */
 const MAX_CHOSEN_BYTES = 16 * MIB;
-/** Enough for half a million changes of short keys. */
+/** The limit for the change buffer: half a million changes of short keys. */
 const MAX_CHANGE_BYTES = 32 * MIB;
 /**
  * The minimum memory for the sorted lists of keys that a node caches for ranges that were scanned.
@@ -123,7 +124,10 @@ export interface MemoryPlan extends ByteLimits {
    * before the snapshot time that arrived late.
    */
   readonly lateBytes: number;
-  /** Whether the node spends CPU time to free garbage early, which would exceed its budget. */
+  /**
+   * Whether the node spends CPU time to free garbage early, because the garbage would otherwise
+   * exceed its budget.
+   */
   readonly isLowMemory: boolean;
   /** One semi-space of V8's young generation, which takes up to three times as much. */
   readonly semiSpaceBytes: number;
@@ -142,7 +146,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
   const spareBytes = totalBytes - BASE_BYTES;
   const eighthOfSpare = Math.floor(spareBytes / 8);
   const writeBufferBytes = Math.max(
-    // The smallest budgets cannot afford the good size.
+    // The smallest budgets cannot afford the good size, and give a buffer a sixth of the spare
+    // memory.
     Math.min(GOOD_WRITE_BUFFER_BYTES, Math.floor(spareBytes / 6)),
     Math.min(eighthOfSpare, MAX_WRITE_BUFFER_BYTES),
   );

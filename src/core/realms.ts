@@ -25,13 +25,13 @@ export function isError(value: unknown): value is Error {
  * affected.
  */
 export function recognizeInAllCopies(type: { readonly prototype: object }, name: string): void {
-  const mark = Symbol.for(`quorate.${name}`);
-  Object.defineProperty(type.prototype, mark, { value: true });
+  const brand = Symbol.for(`quorate.${name}`);
+  Object.defineProperty(type.prototype, brand, { value: true });
   Object.defineProperty(type, Symbol.hasInstance, {
     value(this: typeof type, value: unknown): boolean {
       if (typeof value !== 'object' || value === null) return false;
       return this === type
-        ? mark in value
+        ? brand in value
         : Object.prototype.isPrototypeOf.call(this.prototype, value);
     },
   });

@@ -60,7 +60,7 @@ export class AuditLog {
     const { audit, message } = event;
     // Operator and identity events are never merged, so that one cannot hide another.
     if (audit === 'admin' || audit === 'identity' || this.#stopped) {
-      this.#write(toLogFields(event), 1, message);
+      this.#write(toLogFields(event), /* times */ 1, message);
       return;
     }
     let id = buildDedupId(event);
@@ -74,7 +74,7 @@ export class AuditLog {
     if (this.#repeatsById.size >= capacity && !this.#repeatsById.has(id)) id = audit;
     const repeats = this.#repeatsById.get(id);
     if (repeats === undefined) {
-      this.#write(toLogFields(event), 1, message);
+      this.#write(toLogFields(event), /* times */ 1, message);
       const cancel = this.timers.every(REPEAT_WINDOW_MS, () => this.#flush(id));
       this.#repeatsById.set(id, { times: 0, line: undefined, cancel });
       return;
@@ -107,7 +107,7 @@ export class AuditLog {
   }
 
   #write(fields: object, times: number, message: string): void {
-    // `always` writes at every log level, but not every logger has it.
+    // `always` writes whatever log level is configured, but not every logger has that method.
     if (this.log.always === undefined) this.log.info({ ...fields, times }, message);
     else this.log.always({ ...fields, times }, message);
   }

@@ -37,7 +37,7 @@ export function readGroupMemoryLimits(groups: string, mounts: string): GroupMemo
 
 /**
  * Returns the folders of the group's visible parents from the top down, and then its own.
- * `fileSystem` matches the lines of `mounts` that may contain the group.
+ * `fileSystem` matches the lines of `mounts` whose file system type may contain the group.
  */
 function listFolders(groupPath: string, mounts: string, fileSystem: RegExp): string[] {
   const names = splitPath(groupPath);

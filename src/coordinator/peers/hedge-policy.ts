@@ -38,7 +38,7 @@ export class HedgePolicy {
     return this.isOverdue(peer, times, sinceMs, nowMs) && this.budget.withdraw(nowMs);
   }
 
-  /** Like {@link tryHedge}, for a caller that sends no other call, and so needs no budget. */
+  /** Whether the call is overdue. Unlike {@link tryHedge}, it withdraws nothing from the budget. */
   isOverdue({ peer }: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
     const waitedMs = this.activeTimeMs(nowMs) - sinceMs;
     // A large transfer over a slow link delays responses without the peer being at fault.

@@ -39,6 +39,7 @@ export function discardEarlierIncarnations(
   for (const [slot, peer] of peers.entries()) {
     if (!hasLostData(changes, since, peer) || !isCounted(responses[slot] as SlotResponse)) continue;
     tally.discard(slot);
+    // The stored response becomes a failure, which tells the client why it did not count.
     responses[slot] = EARLIER_INCARNATION;
   }
 }

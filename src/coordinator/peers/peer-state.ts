@@ -24,20 +24,25 @@ import { TrailingAccepts } from '../../replica/paxos/trailing-accepts.js';
 type CallResponse = ApplyResponse | PrepareResponse | ReadResponse | ScanResponse;
 
 /**
- * These limits bound the memory that a slow peer ties up. Beyond them it is skipped, and gets the
- * writes that it missed later, by hinted handoff.
+ * This limit and `backlogBytes` bound the memory that a slow peer ties up. Beyond either, the peer
+ * is skipped, and gets the writes that it missed later, by hinted handoff.
  */
 const MAX_IN_FLIGHT_CALLS = 16_384;
 
+/** Any key would do, because the result of a probe is ignored. */
 const PROBE_KEY = Buffer.from('probe');
+const MIN_PROBE_INTERVAL_MS = OVERDUE_CALL_MS / 2;
+/** How long calls fail immediately after a failure has opened the circuit breaker. */
+const CIRCUIT_OPEN_MS = 2 * LONG_SILENCE_MS;
 /**
  * The fields of the dummy read that `probe` sends. Its key has no braces, so the hash is the same
  * with and without key groups.
  */
 const PROBE = {
   key: PROBE_KEY,
-  keyHash: hashKey(PROBE_KEY, false),
+  keyHash: hashKey(PROBE_KEY, /* keyGroups */ false),
   traceparent: NO_BYTES,
+  // As for a read at ONE, the replica waits only briefly if a transaction has locked the key.
   isBelowMajority: true,
 };
 
@@ -109,8 +114,8 @@ export class PeerState {
    */
   isCircuitOpen = false;
   /**
-   * Until this time, calls fail immediately. Afterwards they are sent again, even if no ping has
-   * succeeded.
+   * Until this time, the open breaker makes calls fail immediately. Afterwards calls are sent
+   * again, although `isCircuitOpen` stays true until the node responds.
    */
   #circuitOpenUntilMs = -Infinity;
   /**
@@ -155,13 +160,13 @@ export class PeerState {
   }
 
   /**
-   * Sends a dummy read, because silence can only be detected while a call is pending. Probes are
-   * rate-limited.
+   * Sends a dummy read to the node, because silence can only be detected while a call is pending.
+   * Probes are rate-limited.
    */
   probe(placementVersion: number): void {
     const { clock } = this.options;
     const sentAtMs = clock.monotonicMs();
-    const isRecent = sentAtMs - this.#probedAtMs < OVERDUE_CALL_MS / 2;
+    const isRecent = sentAtMs - this.#probedAtMs < MIN_PROBE_INTERVAL_MS;
     if (isRecent || this.local || this.unavailableReason(sentAtMs) !== undefined) return;
     this.#probedAtMs = sentAtMs;
     const onRead = (_: number, response: ReadResponse): void => {
@@ -252,7 +257,7 @@ export class PeerState {
     this.#silentSinceMs = Math.min(this.#silentSinceMs, nowMs);
     const isSilent = nowMs - this.#silentSinceMs >= this.reads.silenceThresholdMs(LONG_SILENCE_MS);
     if (this.local || !isSilent || this.peer.isTransferring === true) return;
-    this.#circuitOpenUntilMs = nowMs + 2 * LONG_SILENCE_MS;
+    this.#circuitOpenUntilMs = nowMs + CIRCUIT_OPEN_MS;
     if (this.isCircuitOpen) return;
     this.isCircuitOpen = true;
     const message = `${this.nodeId} keeps failing: no calls are sent to it until it answers again`;

@@ -80,11 +80,12 @@ export class Route {
       : neededReplicas(level, counted);
   }
 
-  /** Whether both routes have the same replicas, in any order, and the same quorum and version. */
+  /** Whether both routes have the same replicas (in any order), quorum and placement version. */
   isEquivalentTo(other: Route): boolean {
     return other.placementVersion === this.placementVersion && this.hasSameReplicas(other);
   }
 
+  /** Like {@link isEquivalentTo}, but ignores the placement version. */
   hasSameReplicas({ peers, quorum }: Route): boolean {
     return (
       quorum === this.quorum &&

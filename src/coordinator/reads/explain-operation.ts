@@ -15,6 +15,7 @@ const TIMED_OUT_RESPONSE: ReadResponse = {
  * read, it repairs nothing.
  */
 export class ExplainOperation extends InFlightRequest implements ReadCall {
+  /** Tells replicas to wait only briefly if a transaction has locked the key. */
   readonly isBelowMajority = true;
   readonly traceparent = NO_BYTES;
   readonly placementVersion: number;

@@ -44,7 +44,8 @@ import { resolveTarget, type RequestTarget } from '../validation.js';
  * Why a read has no more calls to make:
  *
  * - `respond`: enough replicas have the newest record.
- * - `missed`: too few replicas responded, or too few stored the repair.
+ * - `missed`: the consistency level cannot be met, because too few replicas responded, or too few
+ *   stored the repair.
  * - `stale`: no replica has the `minVersion` that the caller requires.
  * - `differ`: the replicas differ, and a LINEARIZABLE read may repair them only in a Paxos round.
  * - `overdue`: all pending calls are overdue, and may never get a response.
@@ -63,6 +64,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   readonly source = 'copy';
   /** True while hedged calls are being sent, so that traces can mark them. */
   isHedging = false;
+  /**
+   * Tells replicas that, if this read needs less than a majority, a later read may return an older
+   * value. They may then return the record of a committed stage that is not released yet.
+   */
   readonly mayGoBack: boolean;
   readonly #tally: ReadTally;
   /** The slots that were sent a read after the initial ones. */
@@ -88,6 +93,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     startedMs: number,
     /** How many times this read has been restarted. */
     private readonly restarts = 0,
+    /**
+     * Whether the read needs less than a majority. Replicas then wait only briefly for a stage that
+     * has locked the key.
+     */
     readonly isBelowMajority = target.needed < target.route.quorum,
   ) {
     super(context, target, startedMs);
@@ -130,6 +139,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.hedging.budget.deposit();
     this.#tally.start();
     for (let i = 0; i < this.target.needed; i++) {
+      // Only the preferred replica sends the full record. Headers suffice to compare the others.
       this.#sendRead(order[i] as number, i === 0 ? 'record' : 'header', this.startedMs);
     }
   }
@@ -157,6 +167,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       this.#tally.onFound(slot, response.header, response.record, response.horizon);
     else if (response.kind === 'absent') this.#tally.onAbsent(slot, response.horizon);
     else this.#tally.onFailed(slot);
+    // After a repair, keep the repair's result, unless this read has made the replica count.
     if (!hasSlot(this.#repairSlots, slot) || this.#tally.responseCount > countBefore)
       this.responses[slot] = response;
     this.#proceed();
@@ -169,6 +180,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const wasStored = isStored(response);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
+    // The replica kept its own record, which has a higher version but may hold an older value.
     if (response.kind === 'kept' && !countsAsStored(response.header, this.record))
       return this.#conclude('superseded');
     this.responses[slot] = response;
@@ -176,7 +188,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else
       this.#tally.onRepairRefused(
         slot,
-        response.kind === 'refused' && !isRefusedByPromise(response),
+        /* mayStillRead */ response.kind === 'refused' && !isRefusedByPromise(response),
       );
     this.#isBlockedByPromise ||= isRefusedByPromise(response);
     this.#proceed();
@@ -268,6 +280,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else if (tally.expected === 0) this.#conclude('overdue');
   }
 
+  /**
+   * Responds, fails, restarts the read or hands it to a Paxos round. After `overdue`, it may also
+   * do nothing, so that the read keeps waiting.
+   */
   #conclude(outcome: ReadOutcome): void {
     if ((outcome === 'respond' || outcome === 'missed') && this.isPastDeadline)
       return this.fail('TIMED_OUT');
@@ -297,13 +313,14 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     if (outcome === 'superseded') return this.restarts === MAX_REREADS;
     if (record === undefined) return false;
     const { options } = this.operation;
-    // A transaction has locked the key, and a replica that missed the lock accepted this plain
-    // write. Only a round can tell whether the write takes effect.
+    // The record is a plain write that a replica accepted only because it had missed a
+    // transaction's intent on the key. Only a round can tell whether the write takes effect.
     if (carriesMissedIntent(record)) return true;
     if (options.level !== 'LINEARIZABLE') return false;
     // Clocks differ, so a round must decide that a record has expired.
     if (hasExpired) return true;
-    // Replicas report the age of a client's lock only when they store its record in a round.
+    // The client has asked for the age of the lock that this key holds. Replicas report that age
+    // only when they store the record in a round.
     return options.lockAge && !isTombstone(record);
   }
 
@@ -416,7 +433,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     );
   }
 
-  /** Adds to the error why each unavailable replica was not called. */
+  /** Fails with an error that also says why each unavailable replica was not called. */
   protected override fail(code: ErrorCode): void {
     for (const [slot, peer] of this.peers.entries()) {
       if (this.responses[slot] === 'not-asked')

@@ -40,6 +40,7 @@ export function requestParts(
 ): Promise<ScanResponse[]> {
   const partitionCount = keyGroups ? cover.partitionCount : PARTITIONS;
   const responses: Promise<ScanResponse>[] = [];
+  // Whether any part is asked for less than the whole page.
   let isDivided = false;
   for (let index = cover.parts.length - 1; index >= 0; index--) {
     const part = cover.parts[index] as CoverPart;
@@ -61,7 +62,7 @@ function toShare({ gte, lt, reverse, limit: pageLimit }: PageBounds, share: numb
 }
 
 /**
- * Extends the parts' pages until their merge fills the page.
+ * Asks parts for more keys if their responses, once merged, would not fill the client's page.
  *
  * The merge ends at the earliest key at which any part stopped. A large key group can use up the
  * whole share of one part, and so cut the merged page short. The parts that stopped in that group
@@ -106,8 +107,8 @@ async function requestMissingKeys(
 }
 
 /**
- * Counts the keys and bytes that a page still lacks. Several parts send each key, so a key is
- * counted only for the part that sends its full record.
+ * Counts the keys and bytes that the client's page still lacks. Several parts send each key, so a
+ * key is counted only for the part that sends its full record.
  */
 class MissingKeys {
   bytes = MAX_PAGE_BYTES;

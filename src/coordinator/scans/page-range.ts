@@ -23,20 +23,25 @@ import type { ScanPlans } from './scan-plan.js';
  *
  * While a scan passes through a large key group, the nodes without that group would send the same
  * later keys for every page. So if a page began and ended in the same group, the next page's range
- * ends with that group, and only the group's replicas are asked. The price is one short page for
- * each such group.
+ * ends where that group ends, and only the group's replicas are asked. The price is one short page
+ * for each such group.
  */
 export class PageRange implements RangeBounds {
   readonly gte: Uint8Array;
   readonly lt: Uint8Array;
+  /** The last key that earlier pages have passed. Undefined for the first page. */
   readonly #resumeKey: Uint8Array | undefined;
-  /** The range of the keys that start like the resume key, up to the end of its group's name. */
+  /**
+   * The range of the resume key's group: for `user/{42}/cart`, all keys that start with
+   * `user/{42}`.
+   */
   readonly #group: RangeBounds | undefined;
-  /** Whether this range ends with the key group, before the end of the scan's range. */
+  /** Whether this range ends where `#group` ends, before the end of the scan's range. */
   readonly #endsEarly: boolean = false;
 
   /** Throws INVALID_ARGUMENT if the token is not for this scan. */
   constructor(
+    /** The cluster, key range and direction of the whole scan. */
     private readonly scope: TokenScope,
     token: Uint8Array,
     { keyGroups, table: { placement } }: ScanPlans,
@@ -47,8 +52,10 @@ export class PageRange implements RangeBounds {
     if (this.#resumeKey === undefined)
       throw invalidArgument('token', 'is invalid, or belongs to another cluster or range');
     ({ gte: this.gte, lt: this.lt } = rangeAfter(scope, this.#resumeKey));
+    // If every member holds every group, ending a page with its group would save nothing.
     if (keyGroups && placement.members.length > placement.replicas)
       this.#group = findGroupRange(this.#resumeKey);
+    // `staysInGroup` tells whether the previous page began and ended in this group.
     if (this.#group === undefined || !staysInGroup(token)) return;
     const end = scope.reverse ? this.#group.gte : this.#group.lt;
     this.#endsEarly = compareKeys(this.gte, end) < 0 && isBelow(end, this.lt);

@@ -57,9 +57,9 @@ const MAX_ATTEMPTS = 2;
 const MAX_CONCURRENT_REREADS = 32;
 
 /**
- * How a salvage scan reads a key again. Such a scan serves an export of a cluster that can no longer
- * write, so the read needs only one replica that has the newest record, and returns an intent
- * without waiting for its transaction.
+ * How a salvage scan reads a key again. A salvage scan exports the data of a cluster that can no
+ * longer write. So the read needs only one replica that has the newest record, and returns an
+ * intent without waiting for its transaction.
  */
 const SALVAGE_READ = { level: 'ONE', keepsIntent: true, prefersStale: false } as const;
 
@@ -155,10 +155,10 @@ export class ScanOperation extends InFlightRequest {
    * Requests pages from the nodes of a cover, without the `overdue` nodes, and merges them. If
    * nodes fail, it tries once more with a cover that excludes them.
    *
-   * There is a shortcut for a *mirrored* cover, in which all nodes hold the same partitions. Only
-   * the first node sends a page, and the others send a digest of their pages. If the digests match,
-   * the first page is returned as it is. Otherwise the others are asked for extended headers, which
-   * does not count as a failed attempt.
+   * There is a shortcut for a *mirrored* cover, in which all nodes serve the same partitions, and
+   * the first is this node. Only the first node sends a page, and the others send a digest of their
+   * pages. If the digests match, the first page is returned as it is. Otherwise the others are
+   * asked for extended headers, which does not count as a failed attempt.
    */
   async #gather(
     race: Race,
@@ -197,7 +197,10 @@ export class ScanOperation extends InFlightRequest {
     }
   }
 
-  /** If there is no cover, the error says why the nodes of `failures` were excluded. */
+  /**
+   * Returns a cover without the `excluded` nodes. If none exists, it throws an error that also
+   * describes the `failures` of the previous attempt.
+   */
   #chooseCover(
     range: RangeBounds,
     excluded: ReadonlyMap<PeerState, ErrorCode>,
@@ -275,10 +278,13 @@ export class ScanOperation extends InFlightRequest {
         // The partitions for which the node sends full records.
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
+        // Below a majority, a replica waits only briefly for a stage that has locked a key.
         isBelowMajority:
           salvage ||
           (level !== 'QUORUM' &&
             this.plans.table.routes.some((one) => one.isBelowMajority(level, zone))),
+        // Whether a later read may return older values. If so, a replica that is read below a
+        // majority may return the records of committed stages that are not released yet.
         mayGoBack: salvage || level !== 'LOCAL_QUORUM',
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,
@@ -422,9 +428,9 @@ export class ScanOperation extends InFlightRequest {
 /** Whether the other nodes' digests allow the first page to be returned without a merge. */
 function isFirstPageConfirmed(pages: readonly ReplicaPage[]): boolean {
   const [first, ...others] = pages as [ReplicaPage];
-  // A write that carries an intent was accepted only because its replica had missed a transaction's
-  // lock on the key. The write may never take effect, so it must go through the merge and be read
-  // again.
+  // A plain write that carries an intent was accepted only because its replica had missed that
+  // transaction's lock on the key. The write may never take effect, so it must go through the merge
+  // and be read again.
   return (
     matchesDigests(first, others) &&
     !first.entries.some(({ record }) => carriesMissedIntent(record))

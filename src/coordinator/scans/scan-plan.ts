@@ -12,9 +12,9 @@ import { createTooFewReplicasError } from '../validation.js';
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 
-const MAX_PLANS = 64;
+const MAX_CACHED_PLANS = 64;
 
-/** The code of each member's health in a cache key. */
+/** The numbers that stand for each member's health in the key of a cached plan. */
 const HEALTH_CODES = { healthy: 0, silentOrSuspected: 1, unusable: -1 } as const;
 
 /** The nodes that a scan must not call, each with the code of its failure. */
@@ -34,8 +34,9 @@ interface Conditions {
 interface Replicas {
   /** Those that count toward the level, whether or not they can be called. */
   readonly counted: readonly number[];
+  /** Those of `counted` that the scan may call. */
   readonly reachable: readonly number[];
-  /** How many must be read. */
+  /** How many must be read. It is 0 for a partition that a watch leaves out. */
   readonly needed: number;
 }
 
@@ -91,7 +92,7 @@ export class ScanPlans {
     const cached = this.#plans.get(cacheKey);
     if (cached !== undefined && nowMs - cached.madeAtMs < LONG_SILENCE_MS) return cached.cover;
     const cover = this.#computeCover({ level, zone, usable, excluded, nowMs });
-    if (this.#plans.size >= MAX_PLANS) this.#plans.clear();
+    if (this.#plans.size >= MAX_CACHED_PLANS) this.#plans.clear();
     this.#plans.set(cacheKey, { cover, madeAtMs: nowMs });
     return cover;
   }
@@ -155,6 +156,7 @@ export class ScanPlans {
     throw new KvError('UNAVAILABLE', 'the node cannot scan its own replica, which a watch needs');
   }
 
+  /** Returns the cover for a range within one key group, which has a single partition. */
   #coverGroup(partition: number, conditions: Conditions): ScanCover {
     const { reachable, needed } = this.#findReplicas(partition, conditions);
     const self = this.#findSelf(conditions);
@@ -180,7 +182,10 @@ export class ScanPlans {
     throw this.#createUncoveredError(cover.partition, conditions);
   }
 
-  /** Says whether overload or unreachability leaves the partition with too few replicas. */
+  /**
+   * Creates the error for a partition with too few replicas: OVERLOADED if the overloaded replicas
+   * would make up the difference, and otherwise NO_QUORUM.
+   */
   #createUncoveredError(partition: number, conditions: Conditions): KvError {
     const { level, usable, excluded, nowMs } = conditions;
     const { members } = this.table;

@@ -75,7 +75,10 @@ async function holdSnapshot(
     : requestedTimeMs;
   const holderIndexes = new Set<number>();
   const problems: string[] = [];
-  /** The members that may hold a snapshot of the same time for another backup. */
+  /**
+   * The members that refused with OVERLOADED. They may hold a snapshot of the same time for another
+   * backup, so they must not be told to release it.
+   */
   const busyIndexes = new Set<number>();
   const isHeldByMajorities = (): boolean =>
     table.placement.preference.every(

@@ -26,7 +26,8 @@ import { TICK_MS } from '../../core/load/tuning.js';
 
 const SNAPSHOTS_UNSUPPORTED = refused('STALE', 'runs a release without snapshots');
 /**
- * Replicas repair only their current data, so the backup must start again with a later snapshot.
+ * The failure of a replica whose snapshot is damaged. Replicas repair only their current data, so
+ * the backup must start again with a later snapshot.
  */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
@@ -37,6 +38,7 @@ export interface SnapshotPageCall {
   readonly deadlineMs: number;
 }
 
+/** The nodes that have failed while this page was read. Later covers leave them out. */
 type Failures = Map<PeerState, ReplicaFailure>;
 
 /**
@@ -118,9 +120,9 @@ function planCover(
     if (failures.size === 0) throw error;
     const descriptions = [...failures].map(([{ nodeId }, { message }]) => `${nodeId}: ${message}`);
     // STALE means that a replica can never serve this snapshot, so the backup needs a new one.
-    const isLost = [...failures.values()].some(({ code }) => code === 'STALE');
+    const needsNewSnapshot = [...failures.values()].some(({ code }) => code === 'STALE');
     throw new KvError(
-      isLost ? 'STALE' : 'NO_QUORUM',
+      needsNewSnapshot ? 'STALE' : 'NO_QUORUM',
       `too few replicas can read the snapshot (${descriptions.join('; ')})`,
     );
   }
@@ -141,6 +143,7 @@ async function requestPage(
     {
       ...bounds,
       partitions,
+      // The partitions for which the node sends full records.
       whole: fullRecordPartitions,
       asDigest: false,
       placementVersion: table.placement.version,

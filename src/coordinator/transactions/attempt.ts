@@ -28,7 +28,10 @@ export interface Attempt extends TransactionBody {
 /** The attempts that a node has coordinated, by result. `lost` means that a check failed. */
 export type AttemptCounts = Record<'committed' | 'lost' | 'aborted', number>;
 
-/** Builds the client's response. Throws REFUSED if tombstone GC may have dropped the decision. */
+/**
+ * Builds the client's response. Its `result` is `applied` for a commit, `lost` if a check failed,
+ * and `never` for any other abort. Throws REFUSED if tombstone GC may have dropped the decision.
+ */
 export function buildDecisionResponse(decision: Decision): NodeResponse {
   if (decision.kind === 'forgotten') throw new KvError('REFUSED', FORGOTTEN_MESSAGE);
   if (decision.kind === 'aborted')

@@ -38,6 +38,7 @@ export class CommitDispatcher {
     request: MultiStepRequest,
     { items, startedWallMs }: TransactionBody,
   ): Promise<NodeResponse> {
+    // Marks the commit as running, so that running-commits.ts lists its keys.
     request.committing = items;
     // A transaction's id is the version of the request's record.
     const key = decisionKey(
@@ -48,12 +49,14 @@ export class CommitDispatcher {
     const attempt = { request, items, startedWallMs, decisionKey: key };
 
     const staged = await this.#stages.commit(attempt);
+    // No result means that the transaction cannot commit as a stage, and must use intents.
     if (staged === undefined) {
       if (!request.isInFlight) throw new KvError('CANCELLED', 'the request has ended');
       // This node's earlier stages may still lock the keys, so their releases must arrive first.
       this.releases.flush();
       return this.intents.commit(attempt);
     }
+    // The decision is an abort, or the commit of another attempt. Respond according to it.
     if (staged.kind === 'overruled') return this.intents.yieldTo(staged.decision, attempt);
     this.counts[staged.kind]++;
     return attachRecords(buildDecisionResponse(staged.decision), attempt, staged.records);

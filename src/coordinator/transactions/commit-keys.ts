@@ -2,7 +2,11 @@ import { toLatin1 } from '../../core/bytes.js';
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import { Permit } from '../../core/load/window.js';
 
-/** A commit's permit for all of its keys, which must be distinct. */
+/**
+ * A commit's permit for all of its keys, which must be distinct. Its `state` is `waiting` in the
+ * queues, `running` while it holds the keys, and otherwise `outside`: before it enters, after it
+ * leaves, or once an overloaded queue has shed it.
+ */
 export class KeysPermit extends Permit {
   /** Whether this commit, while waiting, has kept another commit from taking a free key. */
   hasBlockedOthers = false;
@@ -53,11 +57,12 @@ export class CommitKeys {
       for (const key of permit.keys) {
         this.#held.delete(key);
         const queue = this.#queues.get(key);
-        queue?.countEnd(nowMs < permit.deadlineMs, nowMs);
+        queue?.countEnd(/* wasServed */ nowMs < permit.deadlineMs, nowMs);
         queue?.shedOldCalls(nowMs);
       }
     } else this.#dequeue(permit);
-    // Searching the queues after every departure would take quadratic time when a backlog expires.
+    // Offer the keys to other commits only if this one held or reserved them. Searching the queues
+    // after every departure would take quadratic time when a backlog expires.
     if (wasRunning || permit.hasBlockedOthers) for (const key of permit.keys) this.#offer(key);
   }
 

@@ -21,8 +21,8 @@ import type { MultiStepRequest } from './multi-step-request.js';
  * Limits which transaction commits of one coordinator run concurrently. Safety does not depend on
  * it. {@link run} takes a commit through these steps:
  *
- * 1. The commit waits for its keys ({@link CommitKeys}). Commits that share a key abort each other,
- *    and this leaves at most one competitor per node.
+ * 1. The commit waits for its keys ({@link CommitKeys}). Concurrent commits that share a key abort
+ *    each other, so each node runs only one commit per key.
  * 2. It waits for a run permit. These go to the commit that arrived first.
  * 3. It runs. If it is still waiting for silent or suspected replicas after `OVERDUE_CALL_MS`, it
  *    uses no CPU, so it returns its run permit early.
@@ -37,8 +37,8 @@ export class CommitQueue {
   /** Computes how many commits may run at once: additive increase, multiplicative decrease. */
   readonly #limit = new AimdWindow(INITIAL_COMMIT_WINDOW, COMMIT_WINDOW.calls);
   /**
-   * The capacity of `#runWindow`, which keeps a reference to this object. Each release of a run
-   * permit copies the current `#limit` into it.
+   * The capacity of `#runWindow`. The window reads it from this object, so it can be changed: each
+   * release of a run permit copies the current `#limit` into it.
    */
   readonly #runWindowSize = { ...COMMIT_WINDOW, calls: INITIAL_COMMIT_WINDOW };
   /** The semaphore that grants run permits. */
@@ -87,11 +87,11 @@ export class CommitQueue {
       request.onEnd = () =>
         clock.monotonicMs() < request.deadlineMs ? releaseRunPermit() : reduceLimitAndRelease();
       cancelTimer = timers.after(OVERDUE_CALL_MS, () => {
-        // The commit is slow. If it is waiting for silent or suspected replicas, let another commit
-        // run.
+        // Step 3: the commit is slow. If it is waiting for silent or suspected replicas, let
+        // another commit run.
         if (this.#lacksMajority(items)) releaseRunPermit();
-        // The commit may never finish. Release its keys, so that the next commit on them can abort
-        // it.
+        // Step 4: if the commit is still running after `LONG_SILENCE_MS` in total, it may never
+        // finish. This timer then releases its keys, so that the next commit on them can abort it.
         cancelTimer = timers.after(LONG_SILENCE_MS - OVERDUE_CALL_MS, () => {
           reduceLimitAndRelease();
           releaseAll();
@@ -126,7 +126,9 @@ export class CommitQueue {
    * request has ended.
    */
   #mustWait(request: MultiStepRequest, { state }: Permit): boolean {
-    if (!request.isInFlight || state === 'outside') throw this.#reportOverload(request);
+    // A permit that has entered a queue is `waiting` or `running`, or `outside` if it was shed.
+    const wasShed = state === 'outside';
+    if (!request.isInFlight || wasShed) throw this.#reportOverload(request);
     return state === 'waiting';
   }
 
@@ -153,7 +155,7 @@ export class CommitQueue {
   }
 }
 
-/** Resolves when the permit is granted or refused, or the request ends. */
+/** Resolves when the permit is granted or shed, or the request ends. */
 function waitForPermitChange(request: MultiStepRequest, permit: Permit): Promise<void> {
   return new Promise((resolve) => {
     request.onEnd = resolve;

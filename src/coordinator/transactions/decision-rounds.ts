@@ -19,6 +19,7 @@ const MIN_PAUSE_MS = 1;
  * The decision to propose (`proposed`), and the options of the Paxos round that proposes it.
  *
  * - `firstBallot`: a ballot with which the round may skip its prepare phase.
+ * - `recoverOn`: for the recovery of an abandoned stage, the replicas that run the round.
  * - `onAlmostChosen`: called when the decision lacks only one accept of a majority.
  */
 interface DecideOptions
@@ -34,7 +35,8 @@ interface DecideOptions
  * Paxos rounds write it.
  *
  * The transaction's coordinator calls `decide`. A request that finds a key locked by the
- * transaction calls `waitFor`, through `context.intents`. All methods reject with a KvError.
+ * transaction calls `waitFor`, through `context.intents`. Each method's `scope` has the deadline
+ * and the trace of the request that it works for. On failure, all methods reject with a KvError.
  */
 export class DecisionRounds {
   constructor(
@@ -93,7 +95,7 @@ export class DecisionRounds {
     for (let polls = 0; clock.monotonicMs() < abortAtMs; polls++) {
       const decision = await this.read(key, scope);
       if (decision !== undefined) return decision;
-      // A decision usually comes within the first few polls, so probing starts only after those.
+      // A decision usually comes within the first few polls, so the first polls send no probes.
       const shouldProbe = polls >= MAX_REREADS;
       const mayCoordinatorBeDown = shouldProbe && this.#mayAnyMemberBeDown();
       if (mayCoordinatorBeDown && clock.monotonicMs() >= earliestAbortMs) break;

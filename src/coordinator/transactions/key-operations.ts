@@ -21,7 +21,8 @@ const LINEARIZABLE: CallOptions = { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABL
  * resolves each intent into a value. Each of these writes to one key is a "step".
  *
  * Unlike client reads, these calls return records together with their intents. They bypass
- * admission control, because the transaction was admitted as a whole. All reject with a KvError.
+ * admission control, because the transaction was admitted as a whole. Each method's `scope` has the
+ * deadline and the trace of the request that it works for. On failure, all reject with a KvError.
  */
 export class KeyOperations {
   constructor(
@@ -49,11 +50,12 @@ export class KeyOperations {
     // Ballots come from the node's clock, so advance it past the version that they must exceed.
     this.context.observe(stepOptions.ballotMustExceed);
     // A Paxos read writes back the record that it finds. Given a step, it applies the step to that
-    // record first, so this call is the write.
+    // record first, so this call is the write. `recoverOn` is set only for the recovery of a stage,
+    // and replaces the key's usual replicas.
     const { recoverOn: route } = stepOptions;
     const startRound = (target: RequestTarget): void =>
       this.rounds.read(route ? { ...target, route } : target, stepOptions, scope);
-    return (await this.#call(key, scope, undefined, startRound)).record;
+    return (await this.#call(key, scope, /* callOptions */ undefined, startRound)).record;
   }
 
   /**

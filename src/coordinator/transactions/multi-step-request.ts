@@ -26,11 +26,14 @@ export class MultiStepRequest extends InFlightRequest implements RequestScope {
    * called.
    */
   abandonAtMs = Infinity;
-  /** The items of a commit, once it has left the queue. See running-commits.ts. */
+  /** For a commit that has begun to run, its items. running-commits.ts lists their keys. */
   committing: readonly TransactionItem[] | undefined;
   /** Called just before the request responds. */
   onEnd: (() => void) | undefined;
-  /** Lets the next commit on the same keys begin. If this one still writes, the two compete. */
+  /**
+   * Lets the next queued commit on the same keys begin. If this commit is still writing then, the
+   * two may abort each other.
+   */
   releaseKeys: (() => void) | undefined;
 
   constructor(
@@ -43,6 +46,7 @@ export class MultiStepRequest extends InFlightRequest implements RequestScope {
     this.bytes = operation.key.length + operation.record.length;
   }
 
+  /** False, because this request hedges nothing itself, and so needs no periodic `onTick`. */
   override get needsTicks(): boolean {
     return false;
   }

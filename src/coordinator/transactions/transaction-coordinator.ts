@@ -75,6 +75,10 @@ export class TransactionCoordinator implements IntentHandler {
     this.#watchdog.stop();
   }
 
+  /**
+   * Whether a round on this decision may stop waiting for missing replicas, although only they
+   * could tell whether the transaction's stage has committed.
+   */
   givesUpOnMissing(decision: HashedKey): boolean {
     return this.#watchdog.givesUpOnMissing(decision);
   }
@@ -124,8 +128,8 @@ export class TransactionCoordinator implements IntentHandler {
     if (invalid !== undefined) return invalid;
     const id = readVersion(operation.options.requestId, 0);
     // An id from the future would leave a Paxos ballot ahead of all clocks, so it is rejected. An
-    // old id is fine, but `checkStamp` would reject that too. So an old id is checked against its
-    // own time.
+    // old id is fine, but `checkStamp` would reject it too. So for an old id, its own time is
+    // passed as the current time.
     const driftError = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
     if (driftError !== undefined) return driftError;
     const key = decisionKey(operation.key, id, this.context.keyGroups);
@@ -176,7 +180,8 @@ export class TransactionCoordinator implements IntentHandler {
     const record = response.record as Uint8Array;
     const intent = decodeIntent(record) as Intent;
     // The value from before the transaction is not enough at LINEARIZABLE, or if it is older than
-    // the client's `minVersion`. `horizonVersion` only decodes that, with no bytes as version zero.
+    // the client's `minVersion`. `horizonVersion` serves here only to decode `minVersion`, and
+    // turns empty bytes into version zero.
     const mustBeNewest =
       options.level === 'LINEARIZABLE' ||
       compareVersions(changedVersionOf(record), horizonVersion(options.minVersion)) < 0;
@@ -226,6 +231,9 @@ export class TransactionCoordinator implements IntentHandler {
    * Two transactions may each hold a key that the other needs. To prevent a deadlock, the older one
    * aborts the younger one at once (wound-wait, Rosenkrantz et al. 1978). Attempts of the same
    * transaction are equally old, so a hedged attempt waits for the first one.
+   *
+   * `waiter.ownIntent` is set if the blocked request is itself a transaction. `waiter.commitMs` is
+   * how long a slow commit currently takes.
    */
   waitFor(intent: Intent, waiter: IntentWaiter, scope: RequestScope): Promise<Decision> {
     const { ownIntent, blockedAtMs, commitMs = INTENT_WAIT_MS } = waiter;

@@ -48,7 +48,7 @@ export function findChangedKeys(
   limit: number,
 ): ChangedKeys {
   const keys = new Map<string, ChangedKey>();
-  // `epoch.position` is the end of the log, where the next entry will go.
+  // `epoch.position` is the end of the buffer, where the next entry will go.
   const until = Math.min(epoch.position, from + MAX_EXAMINED_ENTRIES);
   let position = from;
   for (; position < until; position++) {

@@ -60,6 +60,7 @@ import { SilenceCheck } from './silence-check.js';
 import { WaitingCalls, type WatchWakeup } from './waiting-calls.js';
 import { WatchGroups, type WatchGroup } from './watch-groups.js';
 
+/** The maximum number of polls and lock waits that are in flight on this node. */
 const MAX_CALLS = 10_000;
 /**
  * How often a waiting call checks that a majority is reachable, because a feeder that is cut off
@@ -72,15 +73,15 @@ interface FeederTopology {
   readonly table: RouteTable;
   /** The partitions that this node stores. */
   readonly localPartitions: PartitionSet;
-  /** The local partitions, grouped so that a group's partitions have the same other replicas. */
+  /** The local partitions, in sets that have the same other replicas. Unrelated to watch groups. */
   readonly replicaGroups: readonly ReplicaGroup[];
   /** The hash of each node id, by which resume tokens identify nodes. */
   readonly nodeHashes: ReadonlyMap<string, number>;
 }
 
 /**
- * Handles watch polls, watch group polls and lock waits. Between calls, the only state that it
- * keeps for a watch is its range in a watch group.
+ * Handles the polls of watches and watch groups, and the polls of clients that wait for a lock.
+ * Between calls, the only state that it keeps for a watch is its range in a watch group.
  */
 export class Feeder {
   private readonly reads: KeyReads;
@@ -202,7 +203,8 @@ export class Feeder {
 
     const isNewWatch = cursor.positions.size === 0;
     // A transaction that was acknowledged just before the watch began may not be on the local disk
-    // yet. Wait for such writes, or the new watch would receive them as changes.
+    // yet. Wait for its writes, or the new watch would receive them as changes. `isBelowMajority`
+    // keeps the wait for an undecided transaction brief.
     const range = { ...scope, partitions, isBelowMajority: true };
     const earlierWrites = isNewWatch && this.context.staging.replica.readGate.beforeScan(range);
     if (earlierWrites) await earlierWrites.wait();
@@ -221,7 +223,7 @@ export class Feeder {
     const reset = isNewWatch && !request.fromNow;
     // The progress of the initial scan, or undefined if no scan is in progress.
     let scan = reset ? { resolvedMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
-    // The resolved timestamp that follows from when the watch began. 0 means that none is known.
+    // The time at which the watch began, if that is a valid resolved timestamp, and otherwise 0.
     let resolvedAtStartMs = isNewWatch ? clock.wallMs() : 0;
     let wakeup: WatchWakeup | undefined;
     if (scan !== undefined) {
@@ -294,7 +296,8 @@ export class Feeder {
     const { table } = this.#topology;
     const { epoch } = group;
     if (!this.#canContinue(epoch, group)) throw this.#createStaleTokenError();
-    // The ids of the ranges that cannot join. It starts with those that the client may not read.
+    // The ids of the ranges that cannot join the group, starting with those that the client may not
+    // read.
     const refused = [...(request.forbidden ?? [])];
     // Start the page early enough for every new range that is behind the group.
     let from = group.position;
@@ -409,7 +412,8 @@ export class Feeder {
       );
     }
     this.#checkHealth(replicaGroups);
-    // The ranges of a group are filtered later, so its call spans all keys ('' means unbounded).
+    // The ranges of a watch group are filtered later, so its call spans all keys ('' means
+    // unbounded).
     const gte = request.kind === 'watch' ? toKeyString(request.gte) : '';
     const lt = request.kind === 'watch' ? toKeyString(request.lt) : '';
     return { gte, lt, partitions, request, deadlineMs, signal, replicaGroups, epoch, entries: [] };
@@ -417,7 +421,7 @@ export class Feeder {
 
   /**
    * Throws if this node is stopping, has a faulty clock, or cannot reach a majority for one of the
-   * groups.
+   * replica groups.
    */
   #checkHealth(replicaGroups: readonly ReplicaGroup[]): void {
     const { clock, nodeId } = this.context;

@@ -10,8 +10,9 @@ import type { KeyReads } from './key-reads.js';
 import type { WatchCall } from './page-reads.js';
 
 /**
- * After a restart, the watches of all clients scan at once, and could crowd out other scans. These
- * limits let them fill about a third of a replica's queue.
+ * After a restart, the watches of all clients scan at once, and could crowd out other scans. The
+ * two limits, on their number and on the keys that they request together, let them fill about a
+ * third of a replica's scan queue.
  */
 const MAX_CONCURRENT_SCANS = 96;
 const MAX_REQUESTED_KEYS = 10_000;
@@ -54,6 +55,8 @@ export class InitialScans {
     let onAdmittedOrRefused!: () => void;
     const admittedOrRefused = new Promise<void>((resolve) => void (onAdmittedOrRefused = resolve));
     const ticket: WindowTicket = {
+      // The limiter changes this to `waiting` while the scan is queued, and `running` once
+      // admitted.
       state: 'outside',
       bytes: request.limit,
       arrivedMs,

@@ -37,7 +37,7 @@ type TimePorts = Pick<CoordinatorContext, 'clock' | 'timers'>;
 
 interface Waiter {
   readonly ticket: Uint8Array;
-  /** False if the waiter gets its turn immediately on arrival. */
+  /** False only while the waiter is being added, so a turn on arrival reports no wait. */
   hasWaited: boolean;
   /**
    * Removes the waiter from the queue, and ends its wait. The result is a turn, an error, or
@@ -91,11 +91,11 @@ export class LockQueues {
   }
 
   /**
-   * Passes the records that the local replica has just stored to the queues of their keys. `winner`
-   * is the record that was written for a key.
+   * Passes the records that the local replica has just stored to the queues of their keys. If a
+   * batch had several records for a key, `winner` is the one that was stored.
    */
-  readonly #onRecordsStored = (winners: readonly GroupKeyState[]): void => {
-    for (const { key, keyHash, winner } of winners) {
+  readonly #onRecordsStored = (storedKeys: readonly GroupKeyState[]): void => {
+    for (const { key, keyHash, winner } of storedKeys) {
       const queue = this.#queues.get(keyHash);
       if (queue?.hasKey(key) === true) queue.onRecordStored(winner as Uint8Array);
     }

@@ -43,7 +43,7 @@ export interface WatchCall extends WatchedRange {
   readonly signal: CallSignal | undefined;
   /** The watched partitions, grouped by the other replicas that store them. */
   readonly replicaGroups: readonly ReplicaGroup[];
-  /** The change buffer's current log. Positions are valid only within it. */
+  /** The change buffer's current epoch. Positions are valid only within it. */
   readonly epoch: Epoch;
   readonly entries: KeyRecord[];
 }
@@ -81,6 +81,9 @@ export class PageReads {
   /**
    * Fills the page of a watch group (several watches that share a poll). A key that cannot be read
    * ends the page, and causes no error even if the page is then empty.
+   *
+   * The result also has the position of each entry's last change (`positions`), and the first key
+   * that was left out, if any (`stoppedAt`).
    */
   async fillForGroup(
     call: WatchCall,

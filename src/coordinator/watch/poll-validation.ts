@@ -29,6 +29,7 @@ const ALL_PARTITIONS = allPartitions();
  * KvError.
  */
 export function parseWatchCursor(
+  /** The cluster and key range for which the token must have been issued. */
   scope: WatchScope,
   watch: NodeWatch,
   localPartitions: PartitionSet,
@@ -36,6 +37,7 @@ export function parseWatchCursor(
   const { token } = watch;
   checkOptions(watch);
   if (watch.reverse) throw invalidArgument('reverse', 'cannot be combined with a watch');
+  // A request that names no partitions watches all that can hold keys of its range.
   const partitions = watch.partitions.length === 0 ? findRangePartitions(scope) : watch.partitions;
   checkPartitions(partitions);
   if (!isSubset(partitions, localPartitions)) {
@@ -69,6 +71,7 @@ export function requestedPartitionsOf({ partitions }: NodeWatch): PartitionSet {
   return partitions.length === 0 ? ALL_PARTITIONS : partitions;
 }
 
+/** Returns the partitions that can hold keys of the range: only one if it is within a key group. */
 function findRangePartitions(scope: WatchScope): PartitionSet {
   const partition = findRangePartition(scope, hasKeyGroups(scope.clusterId));
   return partition === undefined ? ALL_PARTITIONS : toPartitionSet([partition]);

@@ -25,10 +25,11 @@ export class SilenceCheck {
   /** For each page that is in progress, the function that rejects it. */
   readonly #rejectCallbacks = new Set<(error: KvError) => void>();
   #cancelTimer: CancelTimer | undefined;
-  #wasSilent = false;
+  #lastCheckFoundProblem = false;
 
   constructor(
     private readonly context: CoordinatorContext,
+    /** Called after the monitored calls were failed, with the same error. */
     private readonly onSilence: (error: KvError) => void,
   ) {}
 
@@ -42,17 +43,18 @@ export class SilenceCheck {
   }
 
   /**
-   * Fails the calls only if two consecutive checks find a problem. After a blocked event loop, the
-   * first check runs before pending responses are read.
+   * Fails the calls only if two consecutive checks find a problem. One check is not enough: after a
+   * blocked event loop, it runs before the responses that have arrived are read, so healthy peers
+   * would seem silent.
    */
   readonly #check = (): void => {
     const problem = this.#findProblem();
-    if (problem !== undefined && this.#wasSilent) {
+    if (problem !== undefined && this.#lastCheckFoundProblem) {
       const error = new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`);
       for (const reject of this.#rejectCallbacks) reject(error);
       this.onSilence(error);
     }
-    this.#wasSilent = problem !== undefined && this.#rejectCallbacks.size > 0;
+    this.#lastCheckFoundProblem = problem !== undefined && this.#rejectCallbacks.size > 0;
     if (this.#rejectCallbacks.size > 0) return;
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;

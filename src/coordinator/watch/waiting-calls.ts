@@ -19,7 +19,10 @@ import type { RegisteredRange, WatchGroup } from './watch-groups.js';
  * The maximum rate at which a node starts pages. With more watchers, each gets fewer, larger pages.
  */
 const MAX_PAGES_PER_MS = 10;
-/** A lower rate saves CPU. It is used as long as the pause stays below `MAX_SLOW_PAUSE_MS`. */
+/**
+ * A lower rate saves CPU. It is used as long as the pause after a batch of pages stays below
+ * `MAX_SLOW_PAUSE_MS`.
+ */
 const SLOW_PAGES_PER_MS = 2;
 const MAX_SLOW_PAUSE_MS = 100;
 
@@ -98,7 +101,7 @@ export class WaitingCalls {
       const call: WaitingCall = { gte, lt, partitions, group, from, end };
       // With a limit of 0 keys, `findChangedKeys` stops at the first entry of a watched key. If it
       // reaches `epoch.position`, the end of the buffer, there is nothing to deliver yet.
-      const firstRelevantPosition = findChangedKeys(this.epoch, from, watched, 0).end;
+      const firstRelevantPosition = findChangedKeys(this.epoch, from, watched, /* limit */ 0).end;
       const isIdle = firstRelevantPosition === this.epoch.position && waitMs > 0;
       const cancelTimer = isIdle
         ? this.timers.after(waitMs, () => this.#makeDue(call, this.#scannedTo))
@@ -139,13 +142,14 @@ export class WaitingCalls {
       position < epoch.position && this.#calls.size > this.#due.size;
       position++
     ) {
-      const name = epoch.keyStringAt(position);
-      this.#idle.forEachContaining(name, (call) => {
-        if (isDeliverable(call, name, epoch.partitionAt(position))) this.#makeDue(call, position);
+      const keyString = epoch.keyStringAt(position);
+      this.#idle.forEachContaining(keyString, (call) => {
+        if (isDeliverable(call, keyString, epoch.partitionAt(position)))
+          this.#makeDue(call, position);
       });
-      this.groupRanges.forEachContaining(name, (range) => {
+      this.groupRanges.forEachContaining(keyString, (range) => {
         const call = this.#idlePolls.get(range.group);
-        if (call && isDeliverable(range, name, epoch.partitionAt(position)))
+        if (call && isDeliverable(range, keyString, epoch.partitionAt(position)))
           this.#makeDue(call, position);
       });
     }

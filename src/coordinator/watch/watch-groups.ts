@@ -63,9 +63,9 @@ export class WatchGroup {
     readonly role: object | undefined,
   ) {}
 
-  /** Whether any range needs the change to key `name` at `position`. */
-  needsChange(name: string, partition: number, position: number): boolean {
-    return this.table.some(name, (range) => {
+  /** Whether any range needs the change to this key at `position`. */
+  needsChange(keyString: string, partition: number, position: number): boolean {
+    return this.table.some(keyString, (range) => {
       if (position < range.position) return false;
       // Earlier polls have delivered the changes before the group's position, but not to the ranges
       // that the latest poll added.

@@ -46,7 +46,10 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   /** Only repairs carry a horizon. */
   readonly horizon = NO_HORIZON;
   readonly record: Uint8Array;
-  /** Counts the responses. Its verdict on the consistency level is 'pending', 'met' or 'missed'. */
+  /**
+   * Counts the responses. Its verdict on the consistency level is 'pending', 'met' or 'missed' (it
+   * can no longer be met). Its `outcome` says whether the write may have taken effect.
+   */
   readonly #tally: WriteTally;
   /** The header of the newest record that a replica kept instead of this write, if any. */
   #shadowingHeader: Uint8Array | undefined;
@@ -66,7 +69,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     return this.key.length + this.record.length;
   }
 
-  /** All replicas are called at once, so there is nothing to hedge before the deadline. */
+  /** All replicas are called at once, so no periodic `onTick` is needed to hedge calls. */
   override get needsTicks(): boolean {
     return false;
   }
@@ -178,7 +181,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   /**
-   * Watches a write that one replica has blocked, but that the pending replicas could still
+   * Monitors a write that one replica has blocked, but that the pending replicas could still
    * complete. Checks on every tick, and starts a Paxos round once all pending replicas are silent
    * or suspected. Past the deadline, it starts no round and lets the write expire.
    */

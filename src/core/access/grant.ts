@@ -56,7 +56,7 @@ export class Grant {
 
 const WRITE_ALL: RoleRules = { read: [], write: [''] };
 
-export const ADMIN_GRANT = new Grant(WRITE_ALL, true);
+export const ADMIN_GRANT = new Grant(WRITE_ALL, /* isAdmin */ true);
 
 /** `node` has the rights of `admin`, so that kvctl works with the identity file of a node. */
 export const BUILT_IN_ROLES: ReadonlyMap<string, Grant> = new Map([

@@ -6,7 +6,8 @@ import type { Principal } from './caller.js';
  */
 export class Revocations {
   /**
-   * The revocation time of each identity name. Certificates that start earlier are revoked.
+   * The revocation time of each identity name. Certificates whose validity starts earlier are
+   * revoked.
    */
   #revokedAtMs: ReadonlyMap<string, number> = new Map();
   readonly #listeners = new Set<() => void>();

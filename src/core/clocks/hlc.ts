@@ -86,8 +86,8 @@ export interface HybridClockOptions {
   /** How far beyond the wall clock an observed version may move this clock. */
   readonly maxDriftMs: number;
   /**
-   * All stamps are above this version. A restarted node passes {@link maxVersionAt} of the limit
-   * that it finds on disk.
+   * All stamps are above this version. A restarted node passes the highest version that its stored
+   * limit allowed ({@link maxVersionAt}).
    */
   readonly after: Version;
   /**

@@ -12,8 +12,8 @@ export interface Cell {
 }
 
 /**
- * The feature of releases that can add and remove cells. A node of an earlier release can only be a
- * member of a cell.
+ * The feature flag of releases that can add and remove cells. A node of an earlier release can be a
+ * member of a cell, but cannot plan these changes.
  */
 export const CELLS_FEATURE = 'cells';
 
@@ -72,8 +72,11 @@ export function formCells(
   const waiting = added.toSorted((a, b) => compareNaturally(a.id, b.id));
   const fill = (cell: Member[]): Member[] => {
     while (cell.length < replication) {
-      const inShortCells = [...cells.values()].filter(({ length }) => length < replication).flat();
-      cell.push(takeNextMember(waiting, cell, inShortCells));
+      // The members of all cells that are not full yet.
+      const inUnfilledCells = [...cells.values()]
+        .filter(({ length }) => length < replication)
+        .flat();
+      cell.push(takeNextMember(waiting, cell, inUnfilledCells));
     }
     return cell;
   };
@@ -83,6 +86,7 @@ export function formCells(
   const members = [...cells].flatMap(([seat, cell]) => cell.map((one) => ({ ...one, seat })));
   const placement = createPlacement(members, replication);
   if (hasWholeCells(placement)) return dropSoleCell(placement.members, replication);
+  // Placement spreads replicas over zones, which has split the cells whose zones are uneven.
   const split = listSplitSeats(placement);
   const zones = [...cells]
     .filter(([seat]) => split.includes(seat))
@@ -129,6 +133,7 @@ function checkCounts(existing: readonly Member[], added: number, replication: nu
   }
   const vacancies = countVacancies(existing, replication);
   if (added >= vacancies && (added - vacancies) % replication === 0) return;
+  // The three smallest numbers of new nodes that would work, for the error message.
   const counts = [0, 1, 2].map((cells) => (vacancies || replication) + cells * replication);
   throw cannotFormCells(
     `whole cells of ${replication} take ${counts.join(', ')}, ... new nodes, not ${added}`,
@@ -145,9 +150,9 @@ function checkCounts(existing: readonly Member[], added: number, replication: nu
 function takeNextMember(
   waiting: Member[],
   cell: readonly Member[],
-  inShortCells: readonly Member[],
+  inUnfilledCells: readonly Member[],
 ): Member {
-  const unplaced = [...waiting, ...inShortCells];
+  const unplaced = [...waiting, ...inUnfilledCells];
   const compare = (a: Member, b: Member): number =>
     countInZoneOf(a, cell) - countInZoneOf(b, cell) ||
     countInZoneOf(b, unplaced) - countInZoneOf(a, unplaced);
@@ -166,6 +171,7 @@ function compareNaturally(a: string, b: string): number {
 }
 
 function toSortKey(name: string): string {
+  // Padding makes numbers compare by value. A node id has at most 64 characters.
   return `${name.replace(/\d+/g, (digits) => digits.padStart(64, '0'))} ${name}`;
 }
 

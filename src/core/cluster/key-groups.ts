@@ -29,6 +29,7 @@ export function hashKey(key: Uint8Array, keyGroups: boolean): KeyHash {
   const start = findNameStart(key);
   const end = findNameEnd(key, start);
   if (end === undefined) return hash as KeyHash;
+  // A partition is the top 8 bits of a 32-bit hash. `* 2 ** 32` puts the XOR above `hash`.
   return (hash + ((hash ^ hash32Between(key, start, end)) >>> 24) * 2 ** 32) as KeyHash;
 }
 
@@ -39,7 +40,10 @@ export function findGroup(key: Uint8Array): Uint8Array | undefined {
   return end === undefined ? undefined : key.subarray(start, end);
 }
 
-/** Returns the range of the keys that start like this one, up to the end of its group's name. */
+/**
+ * Returns the range of the keys that share this key's prefix through its group's closing brace: for
+ * `user/{42}/cart`, all keys that start with `user/{42}`.
+ */
 export function findGroupRange(key: Uint8Array): RangeBounds | undefined {
   const end = findNameEnd(key, findNameStart(key));
   if (end === undefined) return undefined;
@@ -55,6 +59,7 @@ export function findRangePartition(
   const group = keyGroups ? findGroup(gte) : undefined;
   if (group === undefined || lt.length === 0) return undefined;
   const isWithinPrefix = compareKeys(lt, (findGroupRange(gte) as RangeBounds).lt) <= 0;
+  // The partition is the top 8 bits of the hash of the group's name.
   return isWithinPrefix ? hash32(group) >>> 24 : undefined;
 }
 

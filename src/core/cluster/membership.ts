@@ -61,7 +61,8 @@ function isNewer(update: GossipUpdate, other: GossipUpdate): boolean {
 }
 
 /**
- * Returns how often a node retransmits a new update, so that every member almost surely gets it.
+ * Returns how often a node retransmits a new update, so that every member almost surely gets it. As
+ * in SWIM, this is a small multiple of the logarithm of the member count.
  */
 function computeMaxSends(memberCount: number): number {
   return 3 * Math.ceil(Math.log2(memberCount + 1));
@@ -69,7 +70,8 @@ function computeMaxSends(memberCount: number): number {
 
 /**
  * Returns how many gossip rounds a suspect has to refute the suspicion. This is several times what
- * the suspicion and its refutation need to spread.
+ * the suspicion and its refutation need to spread, which grows with the logarithm of the member
+ * count.
  */
 export function computeSuspicionRounds(memberCount: number): number {
   return 2 * Math.ceil(Math.log2(memberCount + 1));

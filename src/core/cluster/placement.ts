@@ -55,8 +55,9 @@ const preferenceCache = new Map<string, Placement['preference']>();
 const MAX_CACHED_PLACEMENTS = 16;
 
 /**
- * Returns the top eight bits of the `hash32` of the key, or of its group's name. See {@link
- * KeyHash} for the layout that makes this an XOR.
+ * Returns a key's partition: the top eight bits of the `hash32` of the key, or of its group's name.
+ * The low 32 bits of a `KeyHash` are the hash of the key. For a key in a group, the bits above them
+ * are the XOR that turns the key's own partition into that of the group.
  */
 export function partitionOf(keyHash: KeyHash): number {
   return (keyHash >>> 24) ^ (keyHash / 2 ** 32);

@@ -49,8 +49,7 @@ export function voteOn<V extends Votes>(votes: V, ballot: string, value?: Omit<V
 
 /**
  * Whether a member that responded with `votes` granted this prepare or accept: it has promised
- * exactly this ballot and, for an accept, has accepted it. Votes copied from other members do not
- * count.
+ * exactly this ballot and, for an accept, has accepted it.
  */
 export function isGranted(votes: IdentityVotes, { ballot, identity }: IdentityBallot): boolean {
   return votes.promised === ballot && (identity === '' || votes.accepted === ballot);

@@ -10,9 +10,10 @@ interface Entry<T> {
 }
 
 /**
- * A load-shedding queue that serves calls by their `startedMs`, regardless of when they were added.
- * A call that first waited for something else, such as a commit that waited for its keys, keeps its
- * position instead of waiting through the whole queue again.
+ * A load-shedding queue that serves calls by their `startedMs`, the time at which they began to
+ * wait for anything, regardless of when they were added. A call that first waited for something
+ * else, such as a commit that waited for its keys, keeps its position instead of waiting through
+ * the whole queue again.
  */
 export class OldestFirstQueue<T extends Waiter> extends SheddingQueue<T> {
   /** A binary min-heap, because a backlog may hold a million calls. */

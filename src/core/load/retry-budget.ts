@@ -9,7 +9,7 @@ export class RetryBudget {
   #tokens = RETRY_BURST;
   #refilledAtMs = -Infinity;
 
-  /** Call this for each first attempt. */
+  /** Adds the fraction of a token that each request earns. Call it for each first attempt. */
   deposit(): void {
     this.#tokens += RETRY_RATIO;
   }

@@ -31,7 +31,8 @@ export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
  */
 export const INITIAL_COMMIT_WINDOW = 16;
 /**
- * The cost of a scan's page is its limit on records, plus this much for its cursor and messages.
+ * A replica estimates the cost of a scan's page in records: the page's limit, plus this much for
+ * its cursor and messages.
  */
 export const PAGE_COST = 50;
 /**
@@ -58,9 +59,9 @@ export const MIN_SILENCE_MS = 20;
  */
 export const OVERDUE_CALL_MS = 100;
 /**
- * A call that waits this long may be lost, because no healthy call waits this long for a core.
- * Conclusions about a node also expire after this time, because a node that gets no calls cannot
- * show that it has recovered.
+ * A call that waits this long may be lost, because even a busy CPU delays no call this much.
+ * Conclusions about a node, such as that it is silent, also expire after this time, because a node
+ * that gets no calls cannot show that it has recovered.
  */
 export const LONG_SILENCE_MS = 1_000;
 /**
@@ -73,8 +74,8 @@ export const TICK_MS = 5;
  */
 export const SLOW_FRAME_MS = MIN_SILENCE_MS / 2;
 /**
- * A slow frame counts as progressing for this long after its last bytes. This exceeds TCP's
- * retransmission delay.
+ * The transfer of a slow frame counts as progressing for this long after bytes last arrived. This
+ * exceeds TCP's retransmission delay.
  */
 export const TRANSFER_GAP_MS = 250;
 

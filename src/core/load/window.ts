@@ -40,7 +40,10 @@ export class Window {
     return this.#queue?.size ?? 0;
   }
 
-  /** See {@link SheddingQueue.rejects}. */
+  /**
+   * Whether the queue is so overloaded that a new call with this timeout must be rejected.
+   * `expectedCount` is the number of calls that were accepted earlier, but have not entered yet.
+   */
   rejects(timeoutMs: number, expectedCount = 0): boolean {
     return this.#queue?.rejects(timeoutMs, expectedCount) === true;
   }

@@ -59,6 +59,7 @@ export function includesChange(list: MemberList, change: MemberChange): boolean 
   const targetRoster = list.next ?? list;
   if (change.kind === 'add' && change.cells) {
     const { members, replication } = targetRoster;
+    // A cluster of a single cell stores no seats, so all its members count as being in a cell.
     const inCells = members.length === replication ? members : members.filter(cellOf);
     return change.nodes.every(({ id }) => idsOf(inCells).includes(id));
   }
@@ -284,7 +285,7 @@ function requireCompletable(list: MemberList): MemberList {
 
 /**
  * Returns the list that gives up on the `namedIds` nodes, or undefined if none of them is still
- * active.
+ * active. `id` identifies this rescue.
  */
 function planRescue(
   layout: Layout,
@@ -303,7 +304,7 @@ function planRescue(
   // A rescue is allowed only if `remove --dead` would be refused. That happens if a majority is
   // missing in the current roster, in the planned one, or after the removal of any one lost node.
   const rostersAfterRemoval = lost.map((nodeId) =>
-    applyChange(list, { kind: 'remove', id: nodeId, absent: [] }, 0),
+    applyChange(list, { kind: 'remove', id: nodeId, absent: [] }, /* version */ 0),
   );
   const isNeeded = [list, list.next ?? list, ...rostersAfterRemoval].some(
     (roster) => !hasMajorities(roster, lost),

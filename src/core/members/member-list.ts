@@ -183,7 +183,7 @@ export function descendsFrom(later: MemberList, own: MemberList): boolean {
   return own.rescues.every(({ id }, index) => later.rescues[index]?.id === id);
 }
 
-/** Whether a rescue after the list `own` has given up the node. */
+/** Whether a rescue that is in `later`, but not yet in `own`, has given up the node. */
 export function isLostSince(own: MemberList, later: MemberList, nodeId: string): boolean {
   return later.rescues.slice(own.rescues.length).some(({ lost }) => lost.includes(nodeId));
 }

@@ -58,7 +58,8 @@ export function advancePartitionStates(
     // before the switch. If its last switch is not the one that this node knows, the node has
     // missed one, and with it some writes.
     const missedNoSwitch = lastSwitchVersion === to.list.before?.moved[partition];
-    // A stand-in had left, but is still listed as a source because its successors were lost.
+    // A *stand-in* is a former replica that is still listed as a source to copy from, because all
+    // the replicas that succeeded it were lost.
     const isStandIn = state === 'left' && includesNode(to.formerReplicasOf(partition));
     const hasData = (state === 'held' || isStandIn) && missedNoSwitch;
     if (!includesNode(to.replicasOf(partition))) return hasData ? 'left' : 'none';

@@ -1,5 +1,6 @@
 // Guarded accepts: a Paxos optimization that lets a coordinator send its accept while one vote of a
-// majority is still missing. This file defines the condition that the receiving replica checks.
+// majority is still missing. A vote here is a replica's promise or accept, not a transaction's
+// stage. This file defines the condition that the receiving replica checks.
 
 import { compareHorizons, isHidden } from '../records/horizon.js';
 import { compareRecords, hasIntent } from '../records/record.js';

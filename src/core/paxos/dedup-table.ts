@@ -42,7 +42,9 @@ const REQUEST_COUNT_OFFSET = VERSION_BYTES;
 const WRITER_COUNT_OFFSET = REQUEST_COUNT_OFFSET + 1;
 const REQUESTS_OFFSET = WRITER_COUNT_OFFSET + 1;
 const WRITER_BYTES = 8;
-/** Two signed wall times, two logical counters, and three single bytes. */
+/**
+ * Two signed wall times (up to 7 bytes each), two logical counters (3 each), and 3 single bytes.
+ */
 const MAX_REQUEST_BYTES = 2 * 7 + 2 * 3 + 3;
 /** Varints are below this: a wall time has 48 bits, and its sign takes one more. */
 const MAX_VARINT = 2 ** 49;
@@ -59,7 +61,10 @@ export const RESULT_CODES = {
   applied: 1,
   /** A compare-and-set did not match. The version is that of the value that it found. */
   lost: 2,
-  /** A client asked for the outcome before the request arrived. The request never takes effect. */
+  /**
+   * The request never takes effect: a client asked for its outcome before it arrived, or it is an
+   * aborted transaction.
+   */
   never: 3,
   /** An addition took effect. The version contains the sum (core/paxos/addition.ts). */
   added: 4,
@@ -217,6 +222,7 @@ export class DedupTableReader implements DedupEntry {
  * instances.
  */
 const REQUEST_BUFFER = new Uint8Array(MAX_DEDUP_ENTRIES * MAX_REQUEST_BYTES);
+/** Each request names up to two writers, and each writer id takes two words. */
 const WRITER_WORDS = new Uint32Array(4 * MAX_DEDUP_ENTRIES);
 
 /** Builds a table. Only one builder may be in use at a time, because they share buffers. */

@@ -191,7 +191,8 @@ class TableUpdate {
   readonly #evicted: DedupEntry[] = [];
   #floor: Version;
   /**
-   * The highest evicted current request, if the floor may be in the future. It gets a placeholder.
+   * The highest evicted id of a current request, if the floor may be in the future. `insert` adds a
+   * placeholder for it.
    */
   #placeholderId: Version | undefined;
   /** Whether the reader is positioned at a request. */
@@ -220,6 +221,7 @@ class TableUpdate {
       // one. Future requests need no space, because `#advance` drops them.
       const newEntryCount = this.#placeholderId === undefined ? 1 : 2;
       const futureCount = this.#futureFloor?.listedCount ?? 0;
+      // `remaining` excludes the request at which the reader is, which is why this is `<`.
       const hasCapacity = reader.remaining - futureCount + newEntryCount < MAX_DEDUP_ENTRIES;
       if (hasCapacity && reader.id.wallMs >= this.#oldestRetryableMs) return;
       const { result } = reader;

@@ -12,8 +12,8 @@
 // - Ballots, request ids and record versions are all `Version`s (timestamps), so they can be
 //   compared.
 // - A request is *lost* if its condition failed, or a newer write superseded it.
-// - A *future floor* is a floor that a node with a wrong clock has pushed into the future. See
-//   `admitBelowFloor`.
+// - A *future floor* is a floor that a node with a wrong clock has pushed into the future. New
+//   requests from correct clocks are then below it, and only `admitBelowFloor` lets them through.
 
 import { NO_BYTES } from '../bytes.js';
 import { decodeCount, encodeCount, withoutSum, withSum } from './addition.js';
@@ -222,8 +222,8 @@ function decideAddition(register: Register, delta: number, ttlMs: number | undef
 }
 
 /**
- * Reports a request's outcome. If the table has no result for the request, records one, so that the
- * request cannot take effect later.
+ * Reports a request's outcome. If the table has no result for the request, records one (`never`, or
+ * unknown if the request is forgotten), so that the request cannot take effect later.
  */
 function decideOutcome(register: Register, lookup: DedupLookup): Proposal {
   const { changed, prepared } = register;
@@ -325,10 +325,16 @@ class Register {
     const { id, isSerial, openMs } = this.request;
     const { nowMs, maxAcceptedWallMs } = this.prepared;
     const entry = { id, result: isSerial === true ? code | SERIAL_FLAG : code, version };
-    return recordRequest(this.table, entry, nowMs, maxAcceptedWallMs - nowMs, openMs);
+    return recordRequest(
+      this.table,
+      entry,
+      nowMs,
+      /* maxDriftMs */ maxAcceptedWallMs - nowMs,
+      openMs,
+    );
   }
 
-  /** Proposes the current value again. */
+  /** Proposes the current value again. `code` and `version` form the request's result. */
   proposeUnchanged(
     code: DedupResultCode | 0,
     version: Version | undefined,
@@ -412,7 +418,8 @@ function admitBelowFloor(
   const maxDriftMs = maxAcceptedWallMs - nowMs;
   const futureFloor = findFutureFloor(table, nowMs, maxDriftMs);
   if (futureFloor === undefined || !isFresh) return undefined;
-  // A node whose clock is ahead may have evicted a request this old because of its age.
+  // A node whose clock is ahead may have evicted a request this old because of its age. Two healthy
+  // clocks differ by up to `2 * maxDriftMs`.
   if (id.wallMs < nowMs + 2 * maxDriftMs - MAX_RETRY_AGE_MS) return undefined;
   // Clients may have read this plain write, and then the value that replaced it. If it were
   // applied now, they would see the old value return.

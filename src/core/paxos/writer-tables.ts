@@ -28,7 +28,8 @@ import {
 } from './dedup-table.js';
 
 /**
- * Enough for about 1,500 requests, or 300 writers. Beyond this, the least active writer is evicted.
+ * The size limit of all writer tables of a key: about 1,500 requests, or 300 writers. Beyond this,
+ * the least active writer is evicted.
  */
 const MAX_ENCODED_BYTES = 16 * 1024;
 /** The size of the length prefix before each writer's table. */

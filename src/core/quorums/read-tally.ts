@@ -73,6 +73,7 @@ export class ReadTally {
   #horizons: (Uint8Array | undefined)[] | undefined;
   /** The highest horizon among the slots that responded. */
   #horizon: Uint8Array = NO_HORIZON;
+  // Until the result is chosen, a slot goes from queried to responded or failed.
   #queried: Slots = 0;
   #queriedForRecord: Slots = 0;
   #responded: Slots = 0;
@@ -85,11 +86,12 @@ export class ReadTally {
   #isChosen = false;
   /** The slots that have the chosen result, or something newer, on disk. */
   #upToDate: Slots = 0;
+  /** The slots with a repair in flight. A slot that stores it joins `#repaired` and `#upToDate`. */
   #repairing: Slots = 0;
   #repaired: Slots = 0;
   /**
-   * The slots that refused a repair and have not responded to the read. They may already have the
-   * result.
+   * The slots that refused a repair, as with a full disk, and have not responded to the read. They
+   * may already have the result, so as a last resort they are asked for their header.
    */
   #unwritable: Slots = 0;
   /**
@@ -354,8 +356,8 @@ export class ReadTally {
 
   /**
    * Whether a record may be the newest. It must be above the highest horizon, or come from a
-   * replica that has committed that horizon. `horizon` is the committed horizon of the record's
-   * replica.
+   * replica that has committed that horizon. Any other record is *ruled out*. `horizon` is the
+   * committed horizon of the record's replica.
    */
   #isEligible(header: Uint8Array, horizon: Uint8Array): boolean {
     return !isAtOrBelow(header, this.#horizon) || compareHorizons(horizon, this.#horizon) >= 0;

@@ -6,8 +6,9 @@ import type { Outcome } from '../errors.js';
 import { countSlots, slotBit, type Slots } from './slots.js';
 
 /**
- * The state of a vote. `met` and `missed` are final. (The `quorum` package of etcd's raft calls
- * these states pending, won and lost.)
+ * Whether the consistency level is `met`, can no longer be met (`missed`), or is still `pending`.
+ * The first two are final. (The `quorum` package of etcd's raft calls these states pending, won and
+ * lost.)
  */
 export type Verdict = 'pending' | 'met' | 'missed';
 

@@ -1,5 +1,5 @@
-// The two hash functions of the storage format: xxHash32 assigns keys to partitions, and xxHash64
-// computes the digests (checksums) of records.
+// The two hash functions of the storage format, with the constants of the xxHash specification:
+// xxHash32 assigns keys to partitions, and xxHash64 computes the digests (checksums) of records.
 
 import { digest64, init64, mem, update64, xxh64 } from '../generated/xxhash.js';
 import { readI32, writeU32 } from './version.js';
@@ -47,6 +47,7 @@ export function hash32Between(bytes: Uint8Array, start: number, end: number, see
 export function findSuffix(bytes: Uint8Array, topByte: number): number {
   const start = (hashStripes(bytes, 0, bytes.length, 0) + bytes.length) | 0;
   for (let n = 0; ; n++) {
+    // Reverse the bytes of `n`: it is stored big-endian, but the hash reads little-endian words.
     const word = (n << 24) | ((n & 0xff00) << 8) | ((n >>> 8) & 0xff00) | (n >>> 24);
     if (avalanche(mixWord(start, word)) >>> 24 === topByte) return n;
   }

@@ -173,7 +173,7 @@ export function releaseHorizon(
   return isPending ? { ...state, sealed: state.committed } : state;
 }
 
-/** Whether no step is ahead of the one before it. This holds in every valid state. */
+/** Whether promised >= sealed >= committed. This holds in every valid state. */
 export function isInOrder({ promised, sealed, committed }: HorizonState): boolean {
   return compareHorizons(promised, sealed) >= 0 && compareHorizons(sealed, committed) >= 0;
 }

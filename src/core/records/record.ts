@@ -93,6 +93,9 @@ const LEASED = 16;
 const INTENT = 32;
 const KNOWN_FLAGS = TOMBSTONE | EXPIRY | CHANGED | DEDUP_TABLE | LEASED | INTENT;
 const EXPIRY_BYTES = 6;
+// The sizes of the lengths that precede the deduplication table and the intent.
+const TABLE_LENGTH_BYTES = 2;
+const INTENT_LENGTH_BYTES = 4;
 
 /**
  * Encodes a record of `key`. Request validation has already checked the size of the value, and
@@ -105,8 +108,8 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
     HEADER_BYTES +
     (fields.expiresAtMs === undefined ? 0 : EXPIRY_BYTES) +
     (fields.changed === undefined ? 0 : VERSION_BYTES) +
-    (dedupTable === undefined ? 0 : 2 + dedupTable.length) +
-    (intent === undefined ? 0 : 4 + intent.length) +
+    (dedupTable === undefined ? 0 : TABLE_LENGTH_BYTES + dedupTable.length) +
+    (intent === undefined ? 0 : INTENT_LENGTH_BYTES + intent.length) +
     value.length;
   const bytes = Buffer.allocUnsafe(size);
   let flags = (fields.tombstone ? TOMBSTONE : 0) | (fields.leased === true ? LEASED : 0);
@@ -127,14 +130,14 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
     invariant(dedupTable.length <= 0xffff, 'a deduplication table is too long for its record');
     flags |= DEDUP_TABLE;
     writeU16(bytes, offset, dedupTable.length);
-    bytes.set(dedupTable, offset + 2);
-    offset += 2 + dedupTable.length;
+    bytes.set(dedupTable, offset + TABLE_LENGTH_BYTES);
+    offset += TABLE_LENGTH_BYTES + dedupTable.length;
   }
   if (intent !== undefined) {
     flags |= INTENT;
     writeU32(bytes, offset, intent.length);
-    bytes.set(intent, offset + 4);
-    offset += 4 + intent.length;
+    bytes.set(intent, offset + INTENT_LENGTH_BYTES);
+    offset += INTENT_LENGTH_BYTES + intent.length;
   }
   bytes.set(value, offset);
   bytes[FLAGS_OFFSET] = flags;
@@ -182,9 +185,9 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
     offset += VERSION_BYTES;
   }
   if ((flags & DEDUP_TABLE) !== 0) {
-    if (bytes.length < offset + 2) return undefined;
+    if (bytes.length < offset + TABLE_LENGTH_BYTES) return undefined;
     const dedupTableBytes = readU16(bytes, offset);
-    offset += 2;
+    offset += TABLE_LENGTH_BYTES;
     if (bytes.length < offset + dedupTableBytes) return undefined;
     dedupTable = bytes.subarray(offset, offset + dedupTableBytes);
     if (!mayBeDedupTable(dedupTable)) return undefined;
@@ -192,9 +195,9 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
   }
   let intent: Uint8Array | undefined;
   if ((flags & INTENT) !== 0) {
-    const end = offset + 4 + readU32(bytes, offset);
+    const end = offset + INTENT_LENGTH_BYTES + readU32(bytes, offset);
     if (bytes.length < end) return undefined;
-    intent = bytes.subarray(offset + 4, end);
+    intent = bytes.subarray(offset + INTENT_LENGTH_BYTES, end);
     offset = end;
   }
   const tombstone = (flags & TOMBSTONE) !== 0;
@@ -325,8 +328,9 @@ export function extendedHeaderBytes(header: Uint8Array): number {
 /** Returns where the value of an intact record begins, without decoding its other fields. */
 export function valueOffsetOf(record: Uint8Array): number {
   let offset = extendedHeaderBytes(record);
-  if (((record[FLAGS_OFFSET] as number) & DEDUP_TABLE) !== 0) offset += 2 + readU16(record, offset);
-  return hasIntent(record) ? offset + 4 + readU32(record, offset) : offset;
+  if (((record[FLAGS_OFFSET] as number) & DEDUP_TABLE) !== 0)
+    offset += TABLE_LENGTH_BYTES + readU16(record, offset);
+  return hasIntent(record) ? offset + INTENT_LENGTH_BYTES + readU32(record, offset) : offset;
 }
 
 function hasChanged(header: Uint8Array): boolean {

@@ -49,9 +49,9 @@ export interface UncoveredPartition {
  * requires.
  *
  * This is greedy multi-cover (Dobson 1982): it repeatedly takes the node that holds the most
- * partitions still missing. It needs at most H(256) < 6.2 times the smallest possible number of
- * nodes, and exactly that number if every node holds every partition. The coordinator itself is
- * taken first if it holds anything, because reading from it needs no network.
+ * partitions still missing. It needs at most 6.2 times (the 256th harmonic number) the smallest
+ * possible number of nodes, and exactly that number if every node holds every partition. The
+ * coordinator itself is taken first if it holds anything, because reading from it needs no network.
  *
  * `reachable[p]` lists the members that can serve partition p, and `needed[p]` is how many of them
  * must. `rank` lists all members in the order that breaks ties. `self` is the coordinator's own
@@ -116,7 +116,7 @@ export function coverPartitions(
     missing.every((count) => count === 0),
     'no node was chosen to scan some of the keys',
   );
-  chooseProviders(parts, assigned, self);
+  assignFullRecords(parts, assigned, self);
   return {
     kind: 'cover',
     parts,
@@ -158,7 +158,7 @@ function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
  * Chooses which node returns each partition's full records: the coordinator if it can, and
  * otherwise the least loaded. Moves that node to the front of `assigned[partition]`.
  */
-function chooseProviders(parts: readonly CoverPart[], assigned: number[][], self: number): void {
+function assignFullRecords(parts: readonly CoverPart[], assigned: number[][], self: number): void {
   const fullRecordCounts = parts.map(() => 0);
   for (const [partition, partIndexes] of assigned.entries()) {
     partIndexes.sort(

@@ -20,13 +20,16 @@ export interface DigestedPage {
   readonly digest?: Uint8Array;
 }
 
+/** How many record digests fit before the buffer of a {@link PageDigest} first grows. */
+const INITIAL_RECORDS = 16;
+
 /**
  * Computes an 8-byte digest of all records in a page, in order. It hashes each record's own digest,
  * which is the record's first 8 bytes and covers its key, version and value. So a record and its
  * header give the same result.
  */
 export class PageDigest {
-  #digests = Buffer.allocUnsafe(16 * DIGEST_BYTES);
+  #digests = Buffer.allocUnsafe(INITIAL_RECORDS * DIGEST_BYTES);
   #bytes = 0;
 
   add(record: Uint8Array): void {
@@ -43,7 +46,7 @@ export class PageDigest {
 
   end(): Uint8Array {
     const digest = new Uint8Array(DIGEST_BYTES);
-    writeHash64(this.#digests.subarray(0, this.#bytes), 0, 0, digest, 0);
+    writeHash64(this.#digests.subarray(0, this.#bytes), /* from */ 0, /* seed */ 0, digest, 0);
     return digest;
   }
 }

@@ -17,12 +17,15 @@ export interface TokenScope {
 
 const FORMAT = 1;
 /**
- * A token with the same layout, which also tells the next page to end with the key group of the
- * token's key. Only clusters with key groups use it.
+ * A token with the same layout, which also tells the next page to end where the key group of the
+ * token's key ends. Only clusters with key groups use it.
  */
 const GROUP_FORMAT = 2;
 /** A token consists of the format byte, two 4-byte hashes of the scope and key, and the key. */
 const KEY_OFFSET = 9;
+const FIRST_HASH_OFFSET = 1;
+const SECOND_HASH_OFFSET = 5;
+/** Any seed other than that of the first hash (0) would do. */
 const SECOND_SEED = 0x9e3779b9;
 
 /**
@@ -34,8 +37,8 @@ export function encodeScanToken(scope: TokenScope, key: Uint8Array, isInGroup = 
   token[0] = isInGroup ? GROUP_FORMAT : FORMAT;
   token.set(key, KEY_OFFSET);
   const hashInput = encodeHashInput(scope, key, isInGroup);
-  writeU32(token, 1, hash32(hashInput));
-  writeU32(token, 5, hash32(hashInput, SECOND_SEED));
+  writeU32(token, FIRST_HASH_OFFSET, hash32(hashInput));
+  writeU32(token, SECOND_HASH_OFFSET, hash32(hashInput, SECOND_SEED));
   return token;
 }
 
@@ -50,13 +53,13 @@ export function decodeScanToken(scope: TokenScope, token: Uint8Array): Uint8Arra
   const { gte, lt } = scope;
   if (compareKeys(key, gte) < 0 || (lt.length > 0 && compareKeys(key, lt) >= 0)) return undefined;
   const hashInput = encodeHashInput(scope, key, staysInGroup(token));
-  return readU32(token, 1) === hash32(hashInput) &&
-    readU32(token, 5) === hash32(hashInput, SECOND_SEED)
+  return readU32(token, FIRST_HASH_OFFSET) === hash32(hashInput) &&
+    readU32(token, SECOND_HASH_OFFSET) === hash32(hashInput, SECOND_SEED)
     ? key
     : undefined;
 }
 
-/** Whether the token's page must end with the key group in which it begins. */
+/** Whether the token's page must not go beyond the key group in which it begins. */
 export function staysInGroup(token: Uint8Array): boolean {
   return token[0] === GROUP_FORMAT;
 }
@@ -68,6 +71,7 @@ export function staysInGroup(token: Uint8Array): boolean {
 function encodeHashInput(scope: TokenScope, key: Uint8Array, isInGroup: boolean): Uint8Array {
   const fields = [Buffer.from(scope.clusterId, 'utf8'), scope.gte, scope.lt, key];
   const bytes = new Uint8Array(1 + fields.reduce((sum, field) => sum + 2 + field.length, 0));
+  // The first byte has one bit for each flag. Each field's length takes two bytes.
   bytes[0] = Number(scope.reverse) + 2 * Number(isInGroup);
   let offset = 1;
   for (const field of fields) {

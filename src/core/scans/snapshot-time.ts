@@ -10,9 +10,9 @@ export const SNAPSHOT_IDLE_MS = 60_000;
 const MIN_MARGIN_MS = 300;
 
 /**
- * Returns how far in the future a new snapshot's time is set, which is also how long after that
- * time a replica closes the snapshot. Two healthy clocks differ by at most twice `maxDriftMs`, and
- * a write's timestamp may be another `maxDriftMs` ahead.
+ * Returns how far in the future a new snapshot's time is set. A replica waits equally long after
+ * that time before it closes the snapshot. Two healthy clocks differ by at most twice `maxDriftMs`,
+ * and a write's timestamp may be another `maxDriftMs` ahead.
  */
 export function snapshotMarginMs(maxDriftMs: number): number {
   return Math.max(3 * maxDriftMs, MIN_MARGIN_MS);

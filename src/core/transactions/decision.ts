@@ -76,6 +76,7 @@ export interface DecideStep {
 
 const PREFIX = reservedKey('tx/');
 const HASH_OFFSET = PREFIX.length + VERSION_BYTES;
+// The hash and the counter have four bytes each.
 const COUNTER_OFFSET = HASH_OFFSET + 4;
 
 /**
@@ -157,8 +158,9 @@ export function proposeDecision(
   // commit may have been acknowledged, so the round must commit.
   decision ??= staged && buildStagedDecision(staged);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
-  // n1 began the transaction and knows `earlierHorizon`. n2 did not know it, saw a horizon above
-  // the id, and stored `forgotten`. n1 can tell that no commit was dropped, so it stores an abort.
+  // A stored `forgotten` can be too cautious. Example: n1 began the transaction and knows
+  // `earlierHorizon`. n2 did not know it, saw a horizon above the id, and stored `forgotten`. n1
+  // can tell that no commit was dropped, so it stores an abort.
   if (decision.kind === 'forgotten' && !mayBeDropped) decision = ABORTED;
   return encodeDecision(key, decision, ballot, horizon);
 }
@@ -180,7 +182,10 @@ export function encodeDecision(
   });
 }
 
-/** The code by which a decision is stored. */
+/**
+ * Returns the code by which the deduplication table stores a decision: `applied` for a commit,
+ * `lost` for a failed condition, and `never` for any other abort.
+ */
 function toResultCode(decision: Decision): 0 | 1 | 2 | 3 {
   if (decision.kind === 'aborted')
     return decision.isLost === true ? RESULT_CODES.lost : RESULT_CODES.never;

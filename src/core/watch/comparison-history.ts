@@ -71,6 +71,7 @@ export class ComparisonHistory {
   resolvedMs(groups: readonly ReplicaGroup[], watchPosition: number, caughtUpAtMs: number): number {
     let resolvedMs = Infinity;
     for (const { others } of groups) {
+      // N - M, where N includes this replica.
       const needed = others.length + 1 - majority(others.length + 1);
       const times = others.map(
         (id) => this.#findLatest(id, watchPosition)?.startedAtMs ?? -Infinity,

@@ -16,8 +16,8 @@ const LENGTH_OFFSET = 1;
 const ENTRY_VERSION_OFFSET = 3;
 const KEY_OFFSET = ENTRY_VERSION_OFFSET + VERSION_BYTES;
 /**
- * `#starts` has one slot for this many bytes of the ring. Each entry needs a slot, so this also
- * limits the number of entries.
+ * The array of start offsets (`#starts`) has one slot for this many bytes of the ring. Each entry
+ * needs a slot, so this also limits the number of entries.
  */
 const BYTES_PER_SLOT = 56;
 
@@ -99,7 +99,7 @@ export class Epoch {
     if (partitions.length === 0) return;
     // Advance the position with a dummy entry, so that watches from before the gain have a lower
     // position than those after it. Any reserved key would do, because watches skip them.
-    this.add(ACCESS_KEY, hashKey(ACCESS_KEY, false), undefined);
+    this.add(ACCESS_KEY, hashKey(ACCESS_KEY, /* keyGroups */ false), undefined);
     for (const partition of partitions) this.#gainedAtPosition.set(partition, this.position);
   }
 

@@ -54,11 +54,14 @@ export interface WatchScope {
 const FORMAT = 2;
 /** The body follows the format byte and the 4-byte checksum. */
 const BODY_OFFSET = 5;
+/** Within the body, the positions follow one byte of flags and one byte for their count. */
+const POSITIONS_OFFSET = 2;
 // The flags say whether the token includes a partition set, and an initial scan.
 const HAS_PARTITION_SET = 1;
 const HAS_INITIAL_SCAN = 2;
 /** The size of a position or a timestamp. */
 const NUMBER_BYTES = 6;
+/** One replica's entry: the 4-byte hash of its id, its epoch and its position. */
 const POSITION_BYTES = 4 + EPOCH_BYTES + NUMBER_BYTES;
 const ALL_PARTITIONS = allPartitions();
 
@@ -103,8 +106,8 @@ export function encodeResumeToken(scope: WatchScope, cursor: WatchCursor): Buffe
   const body = token.subarray(BODY_OFFSET);
   body[0] = flags;
   body[1] = positions.size;
-  // The positions follow the flags and their count. Each `writeUInt…` returns the next offset.
-  let offset = 2;
+  // Each `writeUInt…` returns the next offset.
+  let offset = POSITIONS_OFFSET;
   for (const [node, { epoch, position }] of positions) {
     offset = body.writeUInt32BE(node, offset);
     offset += body.write(epoch, offset, 'hex');
@@ -130,7 +133,7 @@ export function decodeResumeToken(scope: WatchScope, token: Uint8Array): WatchCu
   if (flags > (HAS_PARTITION_SET | HAS_INITIAL_SCAN) || body.length < fixedBytes(flags, count))
     return undefined;
   const positions = new Map<number, BufferPosition>();
-  let offset = 2;
+  let offset = POSITIONS_OFFSET;
   for (let i = 0; i < count; i++, offset += POSITION_BYTES) {
     positions.set(body.readUInt32BE(offset), {
       epoch: body.toString('hex', offset + 4, offset + 4 + EPOCH_BYTES),
@@ -155,7 +158,10 @@ export function decodeResumeToken(scope: WatchScope, token: Uint8Array): WatchCu
 function fixedBytes(flags: number, positions: number): number {
   const partitions = flags & HAS_PARTITION_SET ? PARTITION_SET_BYTES : 0;
   return (
-    2 + positions * POSITION_BYTES + partitions + (flags & HAS_INITIAL_SCAN ? NUMBER_BYTES : 0)
+    POSITIONS_OFFSET +
+    positions * POSITION_BYTES +
+    partitions +
+    (flags & HAS_INITIAL_SCAN ? NUMBER_BYTES : 0)
   );
 }
 
