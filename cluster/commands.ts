@@ -127,6 +127,7 @@ function addLifecycleCommands(program: Command): void {
     .option(
       '--base-port <port>',
       `port of n1; n2 uses the next port, and so on (default: ${DEFAULT_LAYOUT.basePort})`,
+      // Ports below 1,024 are privileged, and the last node's port must not exceed 65,535.
       countArgument(1_024, 65_536 - MAX_NODES),
     )
     .addOption(
@@ -157,7 +158,7 @@ function addLifecycleCommands(program: Command): void {
       '--pause <seconds>',
       'with --rolling: time to wait between nodes',
       (text) => countArgument(0, 3_600)(text.replace(/s$/, '')),
-      10,
+      /* default */ 10,
     )
     .action(async (ids: string[], options: { rolling?: true; pause: number }) => {
       await withLockedCluster(program, (context) =>
@@ -215,7 +216,12 @@ function addInspectionCommands(program: Command): void {
   defineCommand(program, 'logs', 'show node logs, merged in time order')
     .argument('[nodes...]', 'node ids, such as n2 (default: all)')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
-    .option('-n, --lines <n>', 'number of recent lines to show', countArgument(0, 1_000_000), 200)
+    .option(
+      '-n, --lines <n>',
+      'number of recent lines to show',
+      countArgument(0, 1_000_000),
+      /* default */ 200,
+    )
     .action((ids: string[], options: LogOptions) => showLogs(createContext(program), ids, options));
   withConsoleOptions(program.command('ui'))
     .description('serve the web console, with fault injection')

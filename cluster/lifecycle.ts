@@ -40,6 +40,9 @@ import { requireState, SCRIPT, type ClusterContext } from './state/context.js';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { idsOf } from '../src/core/members/member-list.js';
 
+/** Ten years, because nobody renews the certificates of a local cluster. */
+const CERTIFICATE_LIFETIME_MS = 3_650 * 86_400_000;
+
 /** The settings that only a new cluster can get, each with its flag. */
 const CREATION_FLAGS = [
   ['identities', '--secure'],
@@ -55,6 +58,7 @@ export async function up(
   context: ClusterContext,
   requested: Partial<LocalLayout>,
 ): Promise<ClusterState> {
+  // The default size: two cells, or three nodes per region. `requested.nodeCount` overrides it.
   const nodeCount = requested.cells
     ? 2 * NODES_PER_CELL
     : NODES_PER_REGION * (requested.regions ?? 1);
@@ -201,15 +205,12 @@ async function startMissing(
   return state;
 }
 
-/**
- * Creates the TLS certificates of a secure cluster, unless they exist. They are valid for ten
- * years, because nobody renews the certificates of a local cluster.
- */
+/** Creates the TLS certificates of a secure cluster, unless they exist. */
 async function issueIdentities(layout: LocalLayout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
   const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
   const members = listNodeSpecs(layout).map(toMember);
-  await CaFolder.init(layout.identities, CLUSTER_NAME, members, 3_650 * 86_400_000);
+  await CaFolder.init(layout.identities, CLUSTER_NAME, members, CERTIFICATE_LIFETIME_MS);
 }
 
 /** Kills or gracefully stops nodes, depending on `ended`, and records that in the state file. */
@@ -287,7 +288,7 @@ export async function restartRolling(
       context.print(`Waiting ${pauseMs / 1_000} s before stopping ${id} (--pause).`);
       await sleep(pauseMs);
     }
-    await waitUntilReady(requireState(context), context, []);
+    await waitUntilReady(requireState(context), context, /* started */ []);
     await restart(context, [id]);
   }
 }

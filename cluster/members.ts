@@ -1,5 +1,8 @@
 // The `add`, `remove` and `replace` commands of the local cluster script. Each combines a
 // membership change in the cluster with starting or deleting the node's local process.
+//
+// The `absent` field of a change lists the nodes that are declared dead, so that the change does
+// not wait for them.
 
 import { existsSync } from 'node:fs';
 import { EXIT } from '../cli/output/failure.js';
@@ -28,6 +31,8 @@ import { requireState, type ClusterContext } from './state/context.js';
 import { pollUntil } from '../cli/process/system.js';
 
 const START_TIMEOUT_MS = 30_000;
+const START_POLL_INTERVAL_MS = 100;
+const REQUEST_TIMEOUT_MS = 2_000;
 const TARGET_REPLICATION = 3;
 /** Ten years, because nobody renews the certificates of a local cluster. */
 const CERTIFICATE_LIFETIME_MS = 3_650 * 86_400_000;
@@ -61,8 +66,8 @@ export async function addCells(context: ClusterContext, count: number | undefine
   const { members, replication } = await createChangeClient(context).fetchProgress(FETCH_ONCE);
   // A cluster in which every member stores every key counts as one cell.
   const cells = members.length > replication ? listCells(members) : [{ members }];
-  const spareZones = Array.from({ length: replication }, (_, index) => `z${index + 1}`);
-  const allZones = [...new Set([...members.map(({ zone }) => zone), ...spareZones])];
+  const defaultZones = Array.from({ length: replication }, (_, index) => `z${index + 1}`);
+  const allZones = [...new Set([...members.map(({ zone }) => zone), ...defaultZones])];
   const listMissingZones = (cell: readonly Member[]): string[] =>
     allZones
       .filter((zone) => cell.every((member) => member.zone !== zone))
@@ -122,7 +127,7 @@ export async function removeCells(context: ClusterContext, ids: readonly string[
 
 export async function replaceNodes(context: ClusterContext, ids: readonly string[]): Promise<void> {
   for (const { id } of selectNodeSpecs(requireState(context), ids)) {
-    await changeWithNewNodes(context, 1, ([by]) => ({
+    await changeWithNewNodes(context, /* count */ 1, ([by]) => ({
       kind: 'replace',
       id,
       by: by as Member,
@@ -134,7 +139,10 @@ export async function replaceNodes(context: ClusterContext, ids: readonly string
 
 /** Creates a client that starts and follows membership changes through any member that responds. */
 export function createChangeClient(context: ClusterContext): ChangeClient {
-  return new ChangeClient({ ...adminConnectionOptions(requireState(context)), timeoutMs: 2_000 });
+  return new ChangeClient({
+    ...adminConnectionOptions(requireState(context)),
+    timeoutMs: REQUEST_TIMEOUT_MS,
+  });
 }
 
 /** Starts nodes that are not members yet, and resolves once they respond. */
@@ -171,7 +179,7 @@ export async function startSpares(
   await start(context, idsOf(nodes), { wait: false });
   const allRespond = async () =>
     (await inspectNodes(requireState(context), specs)).every(({ report }) => report !== undefined);
-  if (await pollUntil(START_TIMEOUT_MS, 100, allRespond)) return nodes;
+  if (await pollUntil(START_TIMEOUT_MS, START_POLL_INTERVAL_MS, allRespond)) return nodes;
   throw new Problem(
     `A new node is not responding. See \`${context.script} logs\`.`,
     EXIT.unavailable,

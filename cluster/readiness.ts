@@ -30,7 +30,7 @@ export async function waitUntilReady(
       ({ child }) => child.exitCode !== null || child.signalCode !== null,
     );
     if (exitedNode !== undefined) throw startupFailure(exitedNode, context);
-    // An inspection costs each node a connection and two calls, which its clients notice. So no
+    // An inspection costs each node a connection and two calls, which slows down its clients. So no
     // node is queried until all started nodes are listening.
     const listening = await Promise.all(started.map(({ spec }) => isListening(spec)));
     if (listening.includes(false) && performance.now() <= deadlineMs) {

@@ -17,6 +17,7 @@ import { requireState, type ClusterContext } from './state/context.js';
 const REDRAW_EVERY_MS = 1_000;
 const CLEAR_SCREEN = '\u001B[H\u001B[2J\u001B[3J';
 
+/** A `reportColumn` shows a field of the node's own status report, with the given formatter. */
 const COLUMNS: readonly Column<NodeView>[] = [
   { title: 'NODE', cell: ({ spec }) => spec.id },
   { title: 'STATE', cell: stateOf },

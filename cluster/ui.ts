@@ -23,6 +23,7 @@ export function serveLocalConsole(context: ClusterContext, flags: ConsoleFlags):
   );
 }
 
+/** Creates the interface through which the console injects faults and sees halted nodes. */
 function createLocalCluster(context: ClusterContext): LocalCluster {
   // The state lock excludes other processes. Within this process, injections queue up here.
   let queue: Promise<unknown> = Promise.resolve();

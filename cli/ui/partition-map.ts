@@ -11,7 +11,10 @@ import { listReachablePeers } from '../admin/peers.js';
  *
  * Nodes respond at slightly different times, so a write in flight looks like a difference. A
  * partition therefore `differs` only if it was also unequal in the previous poll, and the digest of
- * one of its replicas has not changed since. Otherwise it is `changing`.
+ * one of its replicas has not changed since. Otherwise it is `changing`. A partition is `unknown`
+ * if the reported digests agree, but a replica has reported none.
+ *
+ * Each partition's `groups` are the ids of its replicas, grouped by equal digest.
  */
 export function comparePartitions(
   status: ClusterStatus,

@@ -43,6 +43,7 @@ export async function fetchCopies(
   // The empty id selects the best-connected replica.
   const coordinator = chooseNode(status, '', replicas);
   const others = replicas.filter(({ id }) => id !== coordinator.id);
+  // A replica has no `report` if it did not respond to the console's last poll.
   const disconnected = others.filter(({ id, report }) => !report || !reaches(coordinator, id));
   // The short wait is safe only if all round trips are much shorter than it.
   const isLowLatency = replicas.every(

@@ -20,7 +20,8 @@ export interface ConsoleFlags {
 
 /**
  * Resolves once the server is listening. `address` is the page's URL, including the access token.
- * The nodes are not contacted until a page requests data.
+ * The nodes are not contacted until a page requests data. `local` is given only for the local
+ * development cluster, and enables fault injection.
  */
 export async function startConsole(
   settings: Settings,
@@ -29,6 +30,7 @@ export async function startConsole(
 ) {
   const connections = new ConnectionCache(settings.identity);
   const poller = new ClusterPoller({ ...settings, getPooledClient: connections.get });
+  // The user can switch on demo traffic (`load`), and measure how often reads are stale (`probe`).
   const load = new LightLoad(poller);
   const probe = new ProbeRunner(poller);
   const dispatch = createDispatcher({ poller, load, probe, local, readOnly: readOnly === true });

@@ -14,6 +14,7 @@ export function chooseShippedFiles(dist: string): void {
     exports: Record<string, Record<string, string>>;
     bin: Record<string, string>;
   };
+  // The paths of all commands, and of all exports under each condition, such as `types`.
   const entries = [bin, ...Object.values(exports)].flatMap((paths) => Object.values(paths));
   // `kvctl dev cluster` starts cluster/main.js as a process.
   const reachable = new Set([

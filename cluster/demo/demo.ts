@@ -30,6 +30,7 @@ export async function runPartitionDemo(context: ClusterContext): Promise<void> {
     ? idsOf(listNodeSpecs(initialState)).filter((id) => !hasLiveProcess(initialState, id))
     : [];
   try {
+    // The first Ctrl-C aborts the signal, so that the demo cleans up. A second ends the process.
     using interrupt = listenForInterrupt(
       'once',
       () => new Problem('Interrupted. The demo was rolled back.'),

@@ -15,16 +15,19 @@ import { requireState, SCRIPT, type ClusterContext } from '../state/context.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
 const FIRST_PORT = 25_101;
+const PORT_RANGE_COUNT = 80;
+const PORTS_PER_RANGE = 10;
 
 /** Runs `use` on a new cluster in a temporary folder, on free ports, and deletes it afterwards. */
 export async function withScratchCluster<T>(
   nodeCount: number,
   use: (context: ClusterContext, signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
-  // Each run takes one of 80 ranges of 10 ports, chosen by process id so that concurrent runs
-  // rarely collide. If a port is in use, the next range is tried.
-  let basePort = FIRST_PORT + (process.pid % 80) * 10;
-  while (await findTakenPort(listNodeSpecs({ nodeCount: MAX_NODES, basePort }))) basePort += 10;
+  // Each run takes a range of ports, chosen by process id so that concurrent runs rarely collide.
+  // If a port is in use, the next range is tried.
+  let basePort = FIRST_PORT + (process.pid % PORT_RANGE_COUNT) * PORTS_PER_RANGE;
+  while (await findTakenPort(listNodeSpecs({ nodeCount: MAX_NODES, basePort })))
+    basePort += PORTS_PER_RANGE;
   const stateFolder = mkdtempSync(join(tmpdir(), 'quorate-growth-'));
   const context = { stateFolder, displayFolder: stateFolder, script: SCRIPT, print: () => {} };
   const abort = new AbortController();
@@ -42,7 +45,7 @@ export async function withScratchCluster<T>(
 
 /** Grows a temporary cluster from one node to five and back, while one client keeps writing. */
 export function runGrowthDemo(output: ClusterContext): Promise<void> {
-  return withScratchCluster(1, async (context, signal) => {
+  return withScratchCluster(/* nodeCount */ 1, async (context, signal) => {
     const { connect } = await import('../../src/index.js');
     // The empty identity connects without TLS, even if QUORATE_IDENTITY is set.
     const kv = await connect({ endpoints: endpointsOf(requireState(context)), identity: '' });

@@ -98,13 +98,14 @@ function inspectWithProc(pid: number): ProcessInfo | undefined {
 
 /** Parses /proc/PID/stat: the state is field 3, the thread count 20, and the start time 22. */
 export function parseProcStat(stat: string): Omit<ProcessInfo, 'token'> {
-  // `fields` starts at field 3.
   const fields = parseProcStatFields(stat);
-  const condition = conditionFromLetter(fields[0] ?? '');
+  // `fields` starts at field 3.
+  const field = (number: number): string | undefined => fields[number - 3];
+  const condition = conditionFromLetter(field(3) ?? '');
   // The state is that of the main thread. After that thread has exited, another thread may still be
   // syncing to disk, which keeps all of the process's files open.
-  const isExiting = condition === 'zombie' && Number(fields[17]) > 1;
-  return { startTime: fields[19] ?? '', condition: isExiting ? 'running' : condition };
+  const isExiting = condition === 'zombie' && Number(field(20)) > 1;
+  return { startTime: field(22) ?? '', condition: isExiting ? 'running' : condition };
 }
 
 function inspectWithPs(pid: number): ProcessInfo | undefined {

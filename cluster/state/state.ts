@@ -12,7 +12,11 @@ import { readFileIfExists } from '../../cli/process/system.js';
 const positiveIntegerUpTo = (max: number) =>
   v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 
-/** The fields from `nodeCount` to `numbers` are the cluster's {@link LocalLayout}. */
+/**
+ * The fields from `nodeCount` to `numbers` are the cluster's {@link LocalLayout}. `identities` is
+ * the folder of its TLS files, and `numbers` lists its nodes (1 for n1) once some have been added
+ * or removed.
+ */
 const schema = v.object({
   format: v.literal(1),
   nodeCount: positiveIntegerUpTo(MAX_NODES),
@@ -26,7 +30,10 @@ const schema = v.object({
   nodes: v.record(
     v.string(),
     v.object({
-      /** The last process of the node. Null once it is known to have ended. */
+      /**
+       * The last process of the node. Null once it is known to have ended. Process ids are reused,
+       * so the start time and a random token in its environment identify it too.
+       */
       process: v.nullable(
         v.object({ pid: positiveIntegerUpTo(Infinity), startTime: v.string(), token: v.string() }),
       ),

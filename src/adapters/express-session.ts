@@ -49,6 +49,8 @@ interface SessionData {
 const MARGIN_FRACTION = 0.02;
 const MAX_MARGIN_MS = 60_000;
 
+const DAY_MS = 86_400_000;
+
 type Callback = (error: unknown, result?: unknown) => void;
 
 /** Creates a store for express-session: `session({ store: quorateStore(session, kv), ... })`. */
@@ -65,7 +67,7 @@ export function quorateStore<Store extends object>(
     listOptions<SessionStoreOptions>()(['prefix', 'ttlMs']),
     options,
   );
-  const { prefix = 'sess/', ttlMs = 86_400_000 } = options;
+  const { prefix = 'sess/', ttlMs = DAY_MS } = options;
   if (typeof library?.Store !== 'function') {
     throw invalidArgument('library', 'must be express-session, as in quorateStore(session, kv)');
   }

@@ -124,6 +124,8 @@ export class KeyvQuorate {
 
   async *iterator<T>(namespace?: string): AsyncGenerator<[string, Awaited<T>], void> {
     const { values, order } = this.#namespaceViews();
+    // Keyv 6 may pass a namespace that is not this adapter's. It then stores that namespace as part
+    // of each key, as `NAMESPACE::KEY`.
     const prefix = this.#isKeyv6 && namespace !== this.namespace ? namespace : undefined;
     // The keys seen so far. Undefined if this iteration is known not to be a keyv 6 clear.
     let keysToClear: string[] | undefined = prefix ? [] : undefined;
@@ -166,6 +168,8 @@ export class KeyvQuorate {
       const { bytes, order } = this.#namespaceViews();
       this.#nextToClear.delete(key);
       inFlight.push(order.write([key], () => bytes.delete(key)));
+      // Wait after every `DEFAULT_PAGE_SIZE` deletes and after the last one, which bounds the
+      // deletes in flight and reports their failures.
       const isBatchComplete = inFlight.length === DEFAULT_PAGE_SIZE || reversedKeys.length === 0;
       if (isBatchComplete) await Promise.all(inFlight.splice(0)).catch(throwPartialClear);
       this.#expectDeletes(reversedKeys, inFlight);

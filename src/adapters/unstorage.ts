@@ -45,6 +45,7 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
   reportUnknown(kv, 'quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
+  // A call that has begun must be able to finish its requests during `kv.close()`.
   const bytes = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(
     options.prefix ?? 'unstorage/',
   );
@@ -60,6 +61,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     const ttl = expiry?.ttl ?? options.ttl;
     const put = (stored: Uint8Array) =>
       bytes.put(key, stored, ttl ? toTtlOption(ttl * 1_000) : undefined);
+    // `tagOf` gives the built-in type name, and unlike `instanceof` works across realms.
     if (['Blob', 'File'].includes(tagOf(value))) {
       // Reading a Blob is asynchronous, so later calls on the key must wait until the put is done.
       await order.multiStepWrite([key], async () =>

@@ -16,6 +16,7 @@ import { Connection, type ClientPorts } from './connection/connection.js';
 import { Tracing } from './connection/tracing.js';
 import { checkDefaults, DEFAULTS, listOptions } from './api/unknown-options.js';
 
+// The option names that the two functions accept.
 const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
 const CONNECT_OPTIONS = listOptions<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']);
 const CREATE_CLIENT_OPTIONS = listOptions<ClientOptions>()(CLIENT);
@@ -38,6 +39,7 @@ export async function connectThrough<V = string>(
   defaultEndpoints?: string,
 ): Promise<Kv<V>> {
   const connectOptions = toConnectOptions(options);
+  // The first argument supplies `strict`, which makes an unknown option an error.
   checkDefaults(connectOptions, 'connect', CONNECT_OPTIONS, connectOptions);
   const { signal, connectTimeoutMs } = connectOptions;
   const kv = buildClient(connectOptions, ports, defaultEndpoints);
@@ -79,7 +81,7 @@ function buildClient<V>(
       ? undefined
       : new Tracing(options.trace, { nowMs: () => ports.clock.monotonicMs() });
   const connection = new Connection(ports, endpoints, tracing, checkFlag('strict', strict));
-  return new View(connection, NO_BYTES, codec, profile, Keyspace).toKv();
+  return new View(connection, /* prefix */ NO_BYTES, codec, profile, Keyspace).toKv();
 }
 
 /** Returns the internal `Connection` of a Kv, for code that needs more than the public API. */

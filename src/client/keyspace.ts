@@ -162,10 +162,15 @@ export class Keyspace<V> implements Kv<V> {
     return updated as Promise<never>;
   }
 
+  /** Gives the SDK's other layers and the adapters access to this Kv's view, as `parts`. */
   get [INTERNALS](): { readonly parts: View<V> } {
     return { parts: this.#view };
   }
 
+  /**
+   * Returns a Kv whose requests are still accepted while the connection closes, because they count
+   * as steps of a call that began earlier.
+   */
   [ALLOW_WHILE_CLOSING](): Kv<V> {
     return this.#view.withPlan({ isStep: true }).toKv();
   }

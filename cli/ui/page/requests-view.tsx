@@ -30,6 +30,7 @@ const withTraceLink = (text: string, id: string) => (
   </>
 );
 
+// Each column is a title, a function that renders its cell, and optionally CSS classes.
 const REQUEST_COLUMNS: readonly TableColumn<RequestRow>[] = [
   ['Time', ({ atMs }) => displayTime(atMs), 'muted'],
   ['Took', ({ tookMs }) => displayMs(tookMs), 'figure'],

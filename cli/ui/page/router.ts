@@ -31,6 +31,7 @@ export interface ViewProps {
 }
 
 export function currentRoute(): { view: string; params: RouteParams } {
+  // Splits `#/VIEW?QUERY`.
   const [, view = '', query = ''] = /^#\/?([^?]*)\??(.*)$/.exec(location.hash) ?? [];
   const params = Array.from(query.matchAll(/(\w+)=([^&]+)/g), ([, name, value = '']) => [
     name,
@@ -56,6 +57,7 @@ export function urlWithParams(changes: RouteParams): string {
 /** Changes parameters without adding an entry to the browser's history. */
 export function replaceParams(changes: RouteParams): void {
   history.replaceState(null, '', urlWithParams(changes));
+  // `replaceState` fires no event, but `useRoute` needs one.
   dispatchEvent(new Event('hashchange'));
 }
 

@@ -19,10 +19,14 @@ interface Step {
   /** Whether the page already shows that URL. If so, `instruction` replaces the button. */
   readonly isAtTarget?: (params: RouteParams) => boolean;
   readonly instruction?: string;
-  /** Whether a user action completes this step. */
+  /**
+   * Whether a user action completes this step. An action is a finished call to the console's
+   * server, with its `name`, its `input`, and its `data` or `failure`.
+   */
   readonly isCompletedBy: (act: UserAction) => boolean;
 }
 
+/** The URL of the tour's key. `via` selects the coordinator, and `draft` prefills the editor. */
 const tourKeyUrl = (params: RouteParams) =>
   buildUrl('keys', { prefix: 'demo/', key: TOUR_KEY, ...params });
 

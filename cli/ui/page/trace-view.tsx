@@ -21,6 +21,11 @@ import {
   type TableColumn,
 } from './components.js';
 
+/** Replicas that the request did not wait for finish their spans later, so a trace is polled. */
+const POLL_FOR_MS = 5_000;
+const POLL_EVERY_MS = 1_000;
+const INDENT_PX = 16;
+
 type Operation = 'Get' | 'Put';
 
 /** Builds a put whose only purpose is to be traced. It uses a new key, which soon expires. */
@@ -33,6 +38,7 @@ const scratchPut = () => ({
 });
 
 export function TraceView({ cluster, params }: ViewProps) {
+  // `act` sends one call to the console's server.
   const { act, isBusy, failure } = useAction();
   const [operation, setOperation] = useState<Operation>('Get');
   const [key, setKey] = useState('');
@@ -45,6 +51,7 @@ export function TraceView({ cluster, params }: ViewProps) {
     setLastResult(response.data);
     replaceParams({ id: response.data?.traceId });
   };
+  // URL parameters are percent-encoded like keys, so the id is converted in the same way.
   const id = toDisplayKey(params.id);
   const idField = (
     <input
@@ -103,9 +110,8 @@ export function TraceView({ cluster, params }: ViewProps) {
 }
 
 function Waterfall({ id }: { id: string }) {
-  // Replicas that the request did not wait for finish their spans later, so poll for 5 seconds.
-  const [untilMs] = useState(() => Date.now() + 5_000);
-  const everyMs = () => (Date.now() < untilMs ? 1_000 : undefined);
+  const [untilMs] = useState(() => Date.now() + POLL_FOR_MS);
+  const everyMs = () => (Date.now() < untilMs ? POLL_EVERY_MS : undefined);
   return (
     <QueryResult live={useLiveQuery('trace', { id }, { everyMs })}>
       {(found) => (
@@ -117,13 +123,14 @@ function Waterfall({ id }: { id: string }) {
   );
 }
 
+/** Each column is a title, a function that renders its cell, and optionally a CSS class. */
 function buildSpanColumns(totalMs: number): TableColumn<SpanRow>[] {
   const toPercent = (partMs: number) => `${(100 * partMs) / totalMs}%`;
   return [
     [
       'Span',
       ({ label, depth, error }) => (
-        <span style={{ paddingLeft: `${16 * depth}px` }}>
+        <span style={{ paddingLeft: `${INDENT_PX * depth}px` }}>
           {label} {error && <StatusBadge tone="bad">{error}</StatusBadge>}
         </span>
       ),

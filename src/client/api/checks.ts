@@ -11,6 +11,8 @@ import { isBytes, tagOf } from '../../core/realms.js';
 import { type Version, MAX_WALL_MS, MAX_LOGICAL } from '../../core/records/version.js';
 import { typeOf, encodeText } from './codecs/codec.js';
 
+const MAX_UINT32 = 0xffff_ffff;
+
 /**
  * Returns `items` if it is iterable. Rejects a string or bytes, which are iterable too, but would
  * be treated as a list of characters or numbers.
@@ -103,8 +105,8 @@ export function checkVersion(field: string, version: Version): Version {
   checkObject(field, version);
   checkInteger(`${field}.wallMs`, version.wallMs, 0, MAX_WALL_MS);
   checkInteger(`${field}.logical`, version.logical, 0, MAX_LOGICAL);
-  checkInteger(`${field}.writerHi`, version.writerHi, 0, 0xffff_ffff);
-  checkInteger(`${field}.writerLo`, version.writerLo, 0, 0xffff_ffff);
+  checkInteger(`${field}.writerHi`, version.writerHi, 0, MAX_UINT32);
+  checkInteger(`${field}.writerLo`, version.writerLo, 0, MAX_UINT32);
   return version;
 }
 

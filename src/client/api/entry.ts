@@ -45,6 +45,9 @@ export function setKeyText(entry: { readonly key: Uint8Array; keyText: string })
   else entry.keyText = text;
 }
 
+/** The fast path passes each byte as an argument, so it is only for short keys. */
+const MAX_FAST_KEY_BYTES = 128;
+
 /**
  * Decodes a key, or returns undefined if it is not UTF-8. Short ASCII keys, which are the most
  * common, take a fast path that is several times quicker than a Buffer.
@@ -53,7 +56,7 @@ function decodeKey(key: Uint8Array): string | undefined {
   let bits = 0;
   for (let i = 0; i < key.length; i++) bits |= key[i] as number;
   // `bits` has its top bit set if any byte is not ASCII. Long keys also go to the general decoder.
-  if (bits >= 0x80 || key.length > 128) return decodeText(key);
+  if (bits >= 0x80 || key.length > MAX_FAST_KEY_BYTES) return decodeText(key);
   return Reflect.apply(String.fromCharCode, undefined, key) as string;
 }
 

@@ -32,7 +32,8 @@ const recentWarnings = new WeakMap<WarningOwner, RecentWarnings>();
 
 /**
  * Emits `${subject}${place}: ERROR`, with the error's stack. Errors are of one kind if they have
- * the same `subject` and type, and come from the same line. Never throws.
+ * the same `subject` and type, and come from the same line. `place` adds detail that does not
+ * affect the kind. Never throws.
  */
 export function warnOfError(
   owner: WarningOwner,

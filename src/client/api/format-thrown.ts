@@ -25,7 +25,10 @@ export function formatThrown(thrown: unknown, maxLength: number, withName = true
   return links.map((text) => text.slice(0, maxLength / links.length)).join('');
 }
 
-/** Returns `thrown`, followed by its causes. Throws only if a getter does. */
+/**
+ * Returns `thrown`, followed by its causes. The first error of an AggregateError counts as its
+ * cause. Throws only if a getter does.
+ */
 export function listCauses(thrown: unknown): unknown[] {
   const chain = [thrown];
   for (let link = thrown; isError(link) && chain.length < MAX_CAUSES; chain.push(link)) {

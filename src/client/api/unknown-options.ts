@@ -214,7 +214,7 @@ function suggestOption(name: string, knownNames: OptionNames): string | undefine
 
 /** Whether `input` is `ours` with one letter missing, added, wrong or swapped, or another unit. */
 function isTypoOf(ours: string, input: string): boolean {
-  if (ours.endsWith('ms') && input.startsWith(ours.slice(0, -2))) return true;
+  if (ours.endsWith('ms') && input.startsWith(ours.slice(0, -'ms'.length))) return true;
   // Short names are skipped, because too many words are within one letter of them.
   if (ours.length < 4 || input.length > ours.length + 1) return false;
   // Two words are one typo apart if dropping at most one letter from each makes them equal.

@@ -188,7 +188,7 @@ export class Connection {
     return this.#serverClock.wallMs();
   }
 
-  /** Whether this connection belongs to a test store. See {@link Clock.isShared}. */
+  /** Whether the client and the nodes use one clock, as in a test store. */
   get isClockShared(): boolean {
     return this.#clock.isShared === true;
   }
@@ -256,8 +256,9 @@ export class Connection {
   /** Explains in one line why no node can be reached, with the reason for each endpoint. */
   describeUnreachable(): string {
     const reasons = this.map.nodes.map(({ name, endpoint, foreignWelcome, failure, link }) => {
-      // A node of another cluster is shown by its endpoint.
+      // `link.step` is the stage of connecting that the link is waiting for.
       const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
+      // A node of another cluster is shown by its endpoint.
       return withName(foreignWelcome === undefined ? name : endpoint, failure?.message ?? waiting);
     });
     for (const { endpoint, message } of this.discovery.dialer.refused)
@@ -266,9 +267,9 @@ export class Connection {
   }
 
   /**
-   * Throws UNAVAILABLE if the connection is closing. A request that continues an earlier call is
-   * rejected only once the connection is fully closed. Every call passes through here, so this is
-   * also where the first call dials the endpoints.
+   * Throws UNAVAILABLE if the connection is closing. With `isStep`, the request continues an
+   * earlier call, and is rejected only once the connection is fully closed. Every call passes
+   * through here, so this is also where the first call dials the endpoints.
    */
   checkOpen(isStep = false): void {
     if (isStep ? this.#isClosed : this.closingSignal.aborted) throw closedError();
@@ -396,6 +397,7 @@ export class Connection {
     return new VersionIssuer({
       wallMs: () => this.#serverClock.wallMs(),
       random: this.#random,
+      // Replicas accept versions that are this far ahead of their clocks.
       maxDriftMs: REPLICA_DRIFT_FACTOR * maxDriftMs,
     });
   }

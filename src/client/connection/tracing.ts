@@ -26,6 +26,7 @@ export class Tracing {
   /** Throws INVALID_ARGUMENT if `api` is not OpenTelemetry's `trace` object. */
   constructor(
     readonly api: TraceApi,
+    /** Limits how often warnings about a failing tracer are emitted. */
     private readonly owner: WarningOwner,
   ) {
     const methods = ['getActiveSpan', 'getTracer', 'setSpan'] as const;
@@ -34,6 +35,7 @@ export class Tracing {
     }
   }
 
+  /** Starts the span of a request. Returns undefined if the request is not traced. */
   begin(operation: string, level: string): OperationTrace | undefined {
     return this.runSafely(() => {
       const parent = this.api.getActiveSpan();

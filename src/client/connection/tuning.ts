@@ -11,8 +11,8 @@ import { MAX_DEDUP_ENTRIES } from '../../core/paxos/dedup-table.js';
  */
 export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
 /**
- * The limit on LINEARIZABLE writes in flight per key. It equals the number of requests that a key
- * remembers per writer to deduplicate retries.
+ * The limit on LINEARIZABLE writes in flight per key. It equals the capacity of a key's
+ * deduplication table, so that a retry can still find its request there.
  */
 export const KEY_WINDOW = { calls: MAX_DEDUP_ENTRIES, bytes: Infinity };
 /**

@@ -21,6 +21,11 @@ import {
 } from '../requests/requests.js';
 import type { View } from './view.js';
 
+/** A result is reported with the index of its item in a batch. A single request has only one. */
+const ONLY_ITEM = 0;
+
+// The option names that each method accepts. Names after the array are not in the public type:
+// `lockAge` is internal to locks, and `cas` checks `consistency` itself.
 const WRITE = [...REQUEST, 'receipt', 'version'] as const;
 export const DEADLINE_OPTIONS = listOptions<
   TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
@@ -50,9 +55,9 @@ export function getKey<V, R>(
     const plan = view.buildPlan(view.profile.read, options);
     const rejection = rejectIfFull(view.connection, 'get', plan);
     if (rejection !== undefined) return rejection;
-    new ClientGet(view.connection, view.prepareKey(key), plan, reader, result, 0).submit();
+    new ClientGet(view.connection, view.prepareKey(key), plan, reader, result, ONLY_ITEM).submit();
   } catch (error) {
-    result.onFailure(0, error as KvError);
+    result.onFailure(ONLY_ITEM, error as KvError);
   }
   return result.promise;
 }
@@ -70,9 +75,9 @@ export function putKey<V>(
     const rejection = rejectIfFull(view.connection, 'put', plan);
     if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
-    new ClientWrite(view.connection, bytes, view.encode(value), plan, result, 0).submit();
+    new ClientWrite(view.connection, bytes, view.encode(value), plan, result, ONLY_ITEM).submit();
   } catch (error) {
-    result.onFailure(0, error as KvError);
+    result.onFailure(ONLY_ITEM, error as KvError);
   }
   return result.promise;
 }
@@ -81,14 +86,22 @@ export function deleteKey<V>(view: View<V>, key: Key, options?: WriteOptions): P
   const result = new PromisedResult<Written>();
   try {
     const plan = view.buildPlan(view.profile.write, options);
+    // A delete takes no `ttlMs` or `expiresAtMs`.
     checkNoLifetime(plan);
     checkOptions(view.connection, 'delete', DELETE_OPTIONS, options);
     const rejection = rejectIfFull(view.connection, 'put', plan);
     if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
-    new ClientWrite(view.connection, bytes, undefined, plan, result, 0).submit();
+    new ClientWrite(
+      view.connection,
+      bytes,
+      /* value */ undefined,
+      plan,
+      result,
+      ONLY_ITEM,
+    ).submit();
   } catch (error) {
-    result.onFailure(0, error as KvError);
+    result.onFailure(ONLY_ITEM, error as KvError);
   }
   return result.promise;
 }
@@ -115,7 +128,7 @@ export function casKey<V>(
     const value = next === undefined ? undefined : view.encode(next);
     new CompareAndSet(view.connection, bytes, value, plan, view.entryReader, result).submit();
   } catch (error) {
-    result.onFailure(0, error as KvError);
+    result.onFailure(ONLY_ITEM, error as KvError);
   }
   return result.promise;
 }
@@ -131,7 +144,7 @@ export function queryOutcome<V>(
     const plan = view.buildPlan(view.linearizablePlan, options);
     new OutcomeQuery(view.connection, requestId, plan, result).submit();
   } catch (error) {
-    result.onFailure(0, error as KvError);
+    result.onFailure(ONLY_ITEM, error as KvError);
   }
   return result.promise;
 }

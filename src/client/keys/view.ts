@@ -48,12 +48,14 @@ export class View<V> {
   /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
   readonly valueReader: RecordReader<V>;
   readonly entryReader: RecordReader<Entry<V>>;
+  /** The connection's batches that have items which are not started yet. */
   readonly #backlog: Backlog;
 
   constructor(
     readonly connection: Connection,
     readonly prefix: Uint8Array,
     baseCodec: Codec<V>,
+    /** The default plans for reads and for writes. */
     readonly profile: Profile,
     /** `Keyspace`, for {@link toKv}. It is passed in, because this layer cannot import it. */
     private readonly KvClass: new <T>(view: View<T>) => Kv<T>,
@@ -114,7 +116,8 @@ export class View<V> {
 
   /**
    * Merges `options` into the defaults in `base`. Throws if they are invalid, the connection is
-   * closing, or the signal is already aborted.
+   * closing, or the signal is already aborted. `expect` is the encoded condition of a
+   * compare-and-set.
    */
   buildPlan(
     base: RequestPlan,
@@ -126,6 +129,8 @@ export class View<V> {
       this.connection.checkOpen(plan.isStep);
       throwIfCancelled(plan.signal);
     } catch (error) {
+      // A request with a `version` repeats an earlier write, so its outcome is unknown even though
+      // nothing was sent now.
       throw toUnsentError(error as KvError, plan.version);
     }
     return plan;

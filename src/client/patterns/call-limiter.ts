@@ -20,8 +20,14 @@ export const MIN_RUNNING_CALLS = 64;
  * requests.
  */
 export class CallLimiter {
-  /** How many of the running calls are waiting for keys that other calls are changing. */
+  /**
+   * How many of the running calls are waiting for keys that other calls are changing. The calls
+   * update this count themselves. While it is above 0, {@link admitMore} admits nothing.
+   */
   contendedCount = 0;
+  /**
+   * Holds the permits. Each is 'waiting', 'running', or 'outside' once it is refused or released.
+   */
   readonly #window: Window;
   #progressAtMs = -Infinity;
   /** How many calls {@link admitMore} has been asked to admit, and has not admitted yet. */
@@ -49,8 +55,9 @@ export class CallLimiter {
   }
 
   /**
-   * Waits for a permit. Returns `shed` under sustained overload, after a quarter of `maxWaitMs`.
-   * Returns `gave-up` if `signal` fires, or if no call makes progress for `timeoutMs`.
+   * Waits for a permit. Returns `shed` if the window refuses the call under sustained overload,
+   * which it does after a quarter of `maxWaitMs`. Returns `gave-up` if `signal` fires, or if no
+   * call makes progress for `timeoutMs`.
    */
   async acquire(
     timeoutMs: number,
@@ -59,7 +66,12 @@ export class CallLimiter {
   ): Promise<Permit | 'shed' | 'gave-up'> {
     const { connection } = this;
     const arrivedMs = connection.nowMs();
-    const permit = new Permit(arrivedMs, arrivedMs + maxWaitMs, arrivedMs, maxWaitMs);
+    const permit = new Permit(
+      arrivedMs,
+      /* deadlineMs */ arrivedMs + maxWaitMs,
+      /* startedMs */ arrivedMs,
+      /* callTimeoutMs */ maxWaitMs,
+    );
     this.#window.enter(permit, arrivedMs);
     while (permit.state === 'waiting') {
       const untilMs = Math.max(arrivedMs, this.#progressAtMs) + timeoutMs;

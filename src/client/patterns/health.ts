@@ -25,7 +25,7 @@ const MONITOR_OPTIONS = listOptions<MonitorOptions>()([
   'onLost',
   'onRegained',
 ]);
-const RANGE = buildScanRange(NO_BYTES, { ...PING_RANGE, limit: 1, keysOnly: true });
+const EMPTY_SCAN_RANGE = buildScanRange(NO_BYTES, { ...PING_RANGE, limit: 1, keysOnly: true });
 const MAX_INTERVAL_MS = 86_400_000;
 
 export async function pingCluster(view: View<unknown>, options: PingOptions): Promise<Pong> {
@@ -52,6 +52,7 @@ export function monitorCluster(view: View<unknown>, options: MonitorOptions = {}
   const run = async (): Promise<void> => {
     for (let isLost = false; !signal.aborted; await connection.pause(intervalMs, signal)) {
       const error = await ping(connection, plans).catch((failure: KvError) => failure);
+      // Only a change between lost and reachable is reported.
       if (signal.aborted || isLost === (error !== undefined)) continue;
       isLost = !isLost;
       if (error) callGuarded(connection, () => onLost?.(error), 'An onLost');
@@ -80,7 +81,8 @@ function planPings(view: View<unknown>, options: PingOptions): RequestPlan[] {
 async function ping(connection: Connection, plans: readonly RequestPlan[]): Promise<undefined> {
   const scan = async (plan: RequestPlan): Promise<void> => {
     try {
-      for await (const _ of scanPages(connection, RANGE, plan)) return;
+      // Only success or failure matters, not the page.
+      for await (const _ of scanPages(connection, EMPTY_SCAN_RANGE, plan)) return;
     } catch (error) {
       throw explainFailure(error as KvError, plan);
     }

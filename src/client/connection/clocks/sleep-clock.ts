@@ -55,6 +55,7 @@ export class SleepClock {
     const wallLeadMs = this.clock.wallMs() - monotonicMs;
     const jumpMs = wallLeadMs - this.#lastWallLeadMs;
     this.#lastWallLeadMs = wallLeadMs;
+    // A shared clock is that of a test store, whose jumps are not sleeps.
     if (jumpMs > CLOCK_JUMP_THRESHOLD_MS && this.clock.isShared !== true) {
       this.#sleptMs += jumpMs;
       this.#wokeAtMs = monotonicMs + this.#sleptMs;

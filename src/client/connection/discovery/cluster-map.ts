@@ -104,7 +104,8 @@ export class ClusterMap {
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
     this.#routesByGroup = this.#keyGroups && members.length > replicationFactor;
     this.#hasCells = listCells(members).length > 0;
-    // The preference lists of a cell all start with the same member.
+    // A preference list is a partition's replicas in the order of their placement scores. All lists
+    // of a cell start with the same member, so they already give the cell one coordinator.
     this.#coordinatorOrder = this.#hasCells
       ? this.#placement.preference
       : computeCoordinatorOrder(this.#placement);
@@ -183,6 +184,10 @@ export class ClusterMap {
     });
   }
 
+  /**
+   * Marks the nodes whose round trips are much longer than the nearest node's, so that routing
+   * prefers others.
+   */
   markFarNodes(): void {
     const connected = this.#nodes.filter(({ open }) => open);
     const nearestMs = Math.min(...connected.map(({ roundTrips }) => roundTrips.minMs));

@@ -15,6 +15,7 @@ import { mapShared, PARTITIONS, type Placement } from '../../../core/cluster/pla
  * therefore pick the same coordinator for a key, and its rounds do not preempt each other.
  */
 export function computeCoordinatorOrder(placement: Placement): Placement['preference'] {
+  // `preference` lists the replicas of each partition.
   const { members, replicas: replicationFactor, preference } = placement;
   const fairShare = members.length > replicationFactor ? PARTITIONS / members.length : Infinity;
   // Group the partitions by replica set. `mapShared` is a `map` that converts each distinct list

@@ -19,6 +19,9 @@ const MAX_PENDING_LINKS = 2;
  * The user's endpoints are only entry points: each may be a DNS name for several nodes, a load
  * balancer or a tunnel. Each member gets a *direct* link to its listed address. Until that link
  * opens, any other link that reached the member is used instead.
+ *
+ * Each entry of `map.nodes` stands for one link, so two entries may lead to the same node. Its
+ * `memberId` is the member that is expected there, and its `nodeId` is the node that responded.
  */
 export class Dialer {
   /** Endpoints that failed permanently and are not dialed again. */
@@ -86,7 +89,7 @@ export class Dialer {
 
   /** Repeats the node's handshake on a new link. */
   redial(node: NodeState): void {
-    void node.link.close(0);
+    void node.link.close(/* graceMs */ 0);
     this.#connect(node);
   }
 
@@ -106,7 +109,7 @@ export class Dialer {
     // calls in flight finish.
     for (const other of linksToSameNode)
       if (other === duplicate || !this.map.isMemberAddress(other.endpoint))
-        this.#drop(other, MAX_TIMEOUT_MS);
+        this.#drop(other, /* graceMs */ MAX_TIMEOUT_MS);
     return true;
   }
 
@@ -154,7 +157,7 @@ export class Dialer {
   async close(): Promise<void> {
     this.#closed = true;
     const links = [...this.#drainingLinks, ...this.map.nodes.map(({ link }) => link)];
-    await Promise.all(links.map((link) => link.close(0)));
+    await Promise.all(links.map((link) => link.close(/* graceMs */ 0)));
   }
 
   #isAbandoned(endpoint: string): boolean {

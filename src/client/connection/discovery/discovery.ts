@@ -35,7 +35,10 @@ export class Discovery {
   /** The number of member list refreshes since all members were last connected. */
   #refreshCount = 0;
   #nextRefreshMs = -Infinity;
-  /** When to next try the own addresses of members that are connected only indirectly. */
+  /**
+   * When to next try the own addresses of members that are connected only indirectly, for example
+   * through a load balancer.
+   */
   #nextDirectDialMs = -Infinity;
   #cancelIdentityPoll: CancelTimer | undefined;
   #identityPollCount = 0;
@@ -82,7 +85,7 @@ export class Discovery {
   close(): Promise<void> {
     this.#closed = true;
     this.#cancelIdentityPoll?.();
-    void this.#refreshLink?.close(0);
+    void this.#refreshLink?.close(/* graceMs */ 0);
     return this.dialer.close();
   }
 
@@ -91,7 +94,7 @@ export class Discovery {
     const onState = (state: LinkState): void => {
       if (this.#refreshLink !== link) return;
       this.#refreshLink = undefined;
-      void link.close(0);
+      void link.close(/* graceMs */ 0);
       if (this.#closed || state.kind === 'closed') return;
       if (findClusterMismatch(state.welcome, this.map.welcome, this.map.identity) === undefined)
         this.#applyWelcome(state.welcome);
@@ -117,6 +120,7 @@ export class Discovery {
   #onWelcome(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     const mismatch = findClusterMismatch(welcome, this.map.welcome, this.map.identity);
     if (mismatch !== undefined) {
+      // The node is *foreign*: it belongs to another cluster, or cannot say yet to which.
       if (node.foreignWelcome === undefined) {
         // The cluster may have been replaced. Only connection failures from now on count as
         // evidence that its nodes are gone.
@@ -126,6 +130,7 @@ export class Discovery {
       node.onForeign(welcome, mismatch.code, mismatch.reason);
       return;
     }
+    // The dialer drops the link if the node is already connected through a better one.
     if (!this.dialer.onOpened(node, welcome, roundTripMs)) return;
     this.#applyWelcome(welcome);
     this.map.markFarNodes();
@@ -141,7 +146,7 @@ export class Discovery {
   /** Forgets the current cluster, and connects to the one that has replaced it. */
   #changeCluster(welcome: Welcome): void {
     this.dialer.reset();
-    void this.#refreshLink?.close(0);
+    void this.#refreshLink?.close(/* graceMs */ 0);
     this.#refreshLink = undefined;
     this.map.forgetCluster();
     this.dialer.dialEndpoints();

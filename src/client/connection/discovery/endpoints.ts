@@ -3,8 +3,9 @@ import { invalidArgument, type KvError } from '../../../core/errors.js';
 import { typeOf } from '../../api/codecs/codec.js';
 
 /**
- * A host name or an IP address. Failover would hide a mistake such as `n1=db1:7101` for as long as
- * another endpoint works, so it is rejected here.
+ * Matches a host name, an IPv4 address, or an IPv6 address in brackets. A malformed endpoint such
+ * as `n1=db1:7101` is rejected early, because failover would hide the mistake for as long as
+ * another endpoint works.
  */
 const VALID_HOST = /^(?:\[.+\]|[\p{L}\p{N}_][\p{L}\p{M}\p{N}_.-]*)$/u;
 const EXPECTED = 'must be host:port, or a list of them';

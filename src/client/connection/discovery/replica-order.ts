@@ -3,7 +3,8 @@ import type { Placement } from '../../../core/cluster/placement.js';
 
 /**
  * Returns, for each partition, the order in which the SDK tries its replicas for requests that need
- * no common coordinator. Without cells, that is the preference list.
+ * no common coordinator. Without cells, that is the partition's *preference list*: the indexes of
+ * its replicas in `members`, with the best placement score first.
  *
  * All preference lists of a cell start with the same member, which would get all requests. So the
  * lists are rotated, and the members take turns at being first. A cell with too few members borrows

@@ -19,6 +19,10 @@ type HealthState = 'healthy' | 'probing' | 'lagging';
  * hedging read the results. All times are from the monotonic clock.
  */
 export class NodeHealth {
+  /**
+   * By class of request: ONE and LOCAL_ONE (`one`), other plain requests (`plain`), pages of scans
+   * (`page`), LINEARIZABLE requests (`linear`), and transaction commits (`commit`).
+   */
   readonly responseTimes: Readonly<Record<CallClass, ResponseTimes>> = {
     one: new ResponseTimes(),
     plain: new ResponseTimes(),
@@ -38,7 +42,9 @@ export class NodeHealth {
   /** The send times of the latest probe and the latest ping that the node responded to. */
   #respondedProbeSentAtMs = -Infinity;
   #respondedPingSentAtMs = 0;
+  /** When {@link beginPing} last allowed a ping. */
   #pingedAtMs = -Infinity;
+  /** When the link was last seen transferring a large message. */
   #transferredAtMs = -Infinity;
 
   get isLagging(): boolean {
@@ -114,6 +120,7 @@ export class NodeHealth {
     return this.#respondedPingSentAtMs > sentAtMs;
   }
 
+  /** Whether the node has responded to no ping of the last two ping intervals. */
   missesPings(nowMs: number): boolean {
     return nowMs - this.#respondedPingSentAtMs > 2 * PING_INTERVAL_MS;
   }
@@ -134,9 +141,10 @@ export class NodeHealth {
   }
 
   /**
-   * Whether a node that has been silent for commits since `silentAtMs` may be merely busy. Its
+   * Whether a node that has responded to no commit since `silentAtMs` may be merely busy. Its
    * commits are then only queued, and a hedge could abort them. The node counts as busy until probe
-   * reads have waited for as long as one commit takes, or for `maxMs`.
+   * reads have waited for as long as one commit takes, or for `maxMs`. If no probe read is waiting,
+   * it always counts as busy.
    */
   isOnlyBusy(silentAtMs: number, maxMs: number, nowMs: number): boolean {
     // If the node kept serving probes for a while without finishing a commit, then a commit takes

@@ -11,6 +11,7 @@ export interface LinkFailure {
 }
 
 type LinkStatus =
+  /** A link is `dropped` once the SDK has discarded it, for example as a duplicate. */
   | { readonly kind: 'dialing' | 'open' | 'dropped' }
   /** A link that closes is `broken`. It is `unreachable` once an attempt to connect has failed. */
   | { readonly kind: 'broken' | 'unreachable'; readonly failure: LinkFailure }
@@ -26,6 +27,7 @@ const OPEN: LinkStatus = { kind: 'open' };
 export class NodeState {
   readonly health = new NodeHealth();
   readonly roundTrips = new RoundTrips();
+  /** Measurements of the node's clock against the local one. */
   readonly clockOffsets = new OffsetSamples();
   /**
    * The state of `WriteBatching` for this node: the last event loop turn in which the node was sent
@@ -114,6 +116,7 @@ export class NodeState {
     this.#status = { kind: 'dropped' };
   }
 
+  /** Makes the node count as unreachable only after another attempt to connect has failed. */
   forgetFailedDials(): void {
     if (this.#status.kind === 'unreachable') this.#status = { ...this.#status, kind: 'broken' };
   }

@@ -9,7 +9,8 @@ export interface PastAttempt {
   readonly call: object;
   readonly sentAtMs: number;
   /**
-   * `unknown` until there is a response, because the attempt may have taken effect or still can.
+   * Whether the attempt may have taken effect: `none` if it certainly has not, and otherwise
+   * `unknown`. It is `unknown` until there is a response.
    */
   outcome: Outcome;
   /** The error code. Undefined while the attempt is in flight. */

@@ -21,6 +21,7 @@ export class RoundTrips {
     return this.#isFar;
   }
 
+  /** Replaces all samples with this one, when a link has opened. */
   restart(roundTripMs: number): void {
     this.#samplesMs = [];
     this.add(roundTripMs);

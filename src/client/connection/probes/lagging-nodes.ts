@@ -143,7 +143,8 @@ export class LaggingNodes {
   async #canAnyNodeServe(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
     const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
-    // The limit follows the node's recent response times for ordinary (`plain`) requests.
+    // The limit follows the node's recent response times for ordinary (`plain`) requests. The
+    // argument is its lower bound.
     const usualMs = node.health.responseTimes.plain.silenceThresholdMs(
       SILENCE_MS.linear + 2 * node.roundTrips.minMs,
     );

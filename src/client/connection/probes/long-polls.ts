@@ -31,7 +31,7 @@ export class LongPolls {
   /**
    * Runs a long poll: a call that the node keeps open on purpose, so that a missing response is no
    * sign of failure. The node is pinged instead. If it lags and `mayAbandon` returns true, the call
-   * fails with UNAVAILABLE.
+   * fails with UNAVAILABLE. `key` is a key that the caller may read, for probing the node.
    */
   async run<T>(
     node: NodeState,
@@ -61,6 +61,7 @@ export class LongPolls {
     }
   }
 
+  /** Abandons those long polls of a lagging node whose `mayAbandon` agrees. */
   abandon(node: NodeState): void {
     for (const abandon of this.#abandoners.get(node) ?? []) abandon();
   }
@@ -74,7 +75,7 @@ export class LongPolls {
     if (link === undefined) {
       link = this.linker.open(
         node.endpoint,
-        () => {},
+        /* onState */ () => {},
         () => this.connection.map.identity,
       );
       this.#links.set(node, link);
@@ -87,20 +88,22 @@ export class LongPolls {
     for (const [node, link] of this.#links) {
       if (node.open) continue;
       this.#links.delete(node);
-      void link.close(0);
+      void link.close(/* graceMs */ 0);
     }
   }
 
   async close(): Promise<void> {
-    await Promise.all([...this.#links.values()].map((link) => link.close(0)));
+    await Promise.all([...this.#links.values()].map((link) => link.close(/* graceMs */ 0)));
   }
 
+  /** Pings the node while it has long polls, and probes it if a ping's response is not prompt. */
   async #keepPinging(node: NodeState, key: Uint8Array, abandoners: Set<() => void>): Promise<void> {
     const { connection } = this;
     for (;;) {
       await connection.pause(HEARTBEAT_MS, connection.closingSignal);
       if (abandoners.size === 0 || connection.closingSignal.aborted) break;
       if (node.health.isLagging) this.abandon(node);
+      // Allow the same silence as for a plain request, plus the network's round trip.
       const untilMs = connection.nowMs() + SILENCE_MS.plain + node.roundTrips.minMs;
       if (!(await this.lagging.waitUntil(untilMs, ping(node)))) this.lagging.probe(node, key);
     }

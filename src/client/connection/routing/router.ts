@@ -41,6 +41,7 @@ export interface RouteRequest {
 /** Chooses the node for each request. */
 export class NodeRouter {
   readonly batching: WriteBatching;
+  /** Grows by one with each call of {@link nextPartition}. */
   #keylessCount: number | undefined;
 
   constructor(
@@ -110,6 +111,10 @@ export class NodeRouter {
     return best;
   }
 
+  /**
+   * Returns the order in which to try each partition's replicas, as member indexes. The coordinator
+   * order makes all clients pick the same node for a key. The replica order spreads the load.
+   */
   #chooseOrder({ sharesCoordinator, options }: RouteRequest): Placement['preference'] | undefined {
     if (sharesCoordinator) return this.map.coordinatorOrder;
     // The other LINEARIZABLE requests are those of locks, which go to the node with their queue.

@@ -32,6 +32,7 @@ import { Batch, throwFirstFailure } from './batch.js';
 
 type Item<Type> = Extract<BatchOperation<unknown>, { type: Type }>;
 
+// The option names that `batch` accepts. Those after the array are not in the public type.
 const BATCH_OPTIONS = listOptions<BatchOptions>()(
   [...REQUEST, 'receipt'],
   ...LIFETIME,
@@ -122,6 +123,7 @@ export async function runBatch<V>(
   const write: RequestPlan = { ...view.buildPlan(profile.write, options), signal: undefined };
   const operationList = Array.from(checkIterable('operations', operations));
   operationList.forEach((operation, index) => checkItem(view.connection, operation, index));
+  // Under overload, `batch` does not reject. It reports the error as the result of every item.
   const rejection = rejectIfFull(view.connection, 'put', write);
   if (rejection !== undefined) {
     const error: unknown = await rejection.catch((reason: unknown) => reason);

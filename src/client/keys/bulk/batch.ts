@@ -185,7 +185,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
 /**
  * Throws the first failed item's error, if any, as the error of the whole call. If the call
  * `writes` and started several items, the outcome is unknown, because the others may have taken
- * effect.
+ * effect. `field` names the call's list argument in the message, as in `keys[3]: ...`.
  */
 export function throwFirstFailure(
   outcome: BatchOutcome<unknown>,

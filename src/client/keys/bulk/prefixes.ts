@@ -25,7 +25,7 @@ export async function countPrefix<V>(
   options: PrefixOptions,
 ): Promise<number> {
   checkOptions(view.connection, 'count', PREFIX_OPTIONS, options);
-  return runSteps(view, (steps) => scanAndCount(steps, prefix, options));
+  return runSteps(view, (stepView) => scanAndCount(stepView, prefix, options));
 }
 
 export async function deletePrefix<V>(
@@ -37,12 +37,15 @@ export async function deletePrefix<V>(
   if (prefixKey(view.prefix, prefix, 'prefix').length === 0) {
     throw invalidArgument('prefix', 'is empty, which would delete all keys in the cluster');
   }
-  return runSteps(view, (steps) =>
-    scanAndDelete(steps.withCodec(bytesCodec).toKv(), prefix, options),
+  return runSteps(view, (stepView) =>
+    scanAndDelete(stepView.withCodec(bytesCodec).toKv(), prefix, options),
   );
 }
 
-/** Runs a call that needs several requests. `close` waits for it to finish. */
+/**
+ * Runs a call that needs several requests. `close` waits for it to finish. `isStep` marks its
+ * requests as part of a running call, so that they are still accepted during that wait.
+ */
 function runSteps<V, T>(view: View<V>, steps: (view: View<V>) => Promise<T>): Promise<T> {
   return view.connection.call(
     () => steps(view.withPlan({ isStep: true })),
@@ -89,6 +92,7 @@ export async function scanAndDelete(
     const last = keys.at(-1);
     if (last === undefined) return;
     const toDelete = keys.splice(0).filter((key) => !shouldSkip(key));
+    // The checkpoints of stream consumers are deleted after the page's other keys.
     for (const batch of orderForDeletion(toDelete, viewOf(kv).prefix)) {
       const results = await kv.batch(
         batch.map((key) => ({ type: 'delete', key })),

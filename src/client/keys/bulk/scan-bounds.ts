@@ -23,6 +23,7 @@ export function buildScanRange(
   }
   const field = prefix === undefined ? 'gte' : 'prefix';
   let from = prefixKey(namespacePrefix, prefix ?? gte ?? NO_BYTES, field);
+  // `prefixEnd` is the lowest key above all keys with the prefix, or undefined if there is none.
   let to =
     lt === undefined
       ? prefixEnd(prefix === undefined ? namespacePrefix : from)
@@ -35,6 +36,7 @@ export function buildScanRange(
     if (reverse && (to === undefined || compareKeys(afterKey, to) < 0)) to = afterKey;
   }
   return {
+    // Skip the stored key that equals the namespace prefix. `keyAfter` is the next possible key.
     gte: from.length === namespacePrefix.length && from.length > 0 ? keyAfter(from) : from,
     // Nodes treat an empty bound as unbounded. An empty `lt` from the caller must match nothing, so
     // it becomes the lowest possible key.

@@ -1,3 +1,5 @@
+// Implements `kv.scan`: validates its options, and turns the scanned records into entries.
+
 import { copyOptions } from '../../api/checks.js';
 import { buildKeyOnlyEntry, buildEntry, decodeValue, setUndecodable } from '../../api/entry.js';
 import { stripPrefix } from '../../api/stored-keys.js';
@@ -18,6 +20,7 @@ const SCAN_OPTIONS = listOptions<ScanOptions>()([
   ...REQUEST,
 ]);
 
+/** Iterates over the decoded entries of a range. `mode` defaults to an ordinary scan. */
 export function scanEntries<V>(
   view: View<V>,
   options: ScanOptions,
@@ -25,17 +28,22 @@ export function scanEntries<V>(
 ): AsyncIterable<Entry<V | undefined>> {
   return new ItemIterator(scanView(view, copyOptions(options), mode), ({ key, record, fields }) => {
     const unprefixedKey = stripPrefix(view.prefix, key);
+    // A keys-only scan has no decoded fields.
     if (fields === undefined) return buildKeyOnlyEntry(unprefixedKey, record);
     try {
       return buildEntry(unprefixedKey, decodeValue(view.codec, fields.value, key), fields);
     } catch (error) {
-      // Throwing here would make all later keys unreachable.
+      // Throwing here would make all later keys unreachable. So reading this entry's `value` throws
+      // instead.
       return setUndecodable(buildEntry(unprefixedKey, undefined, fields), error);
     }
   });
 }
 
-/** Yields the pages of a scan. The options are validated only when the iteration begins. */
+/**
+ * Yields the pages of a scan. The options are validated only when the iteration begins. `spare` is
+ * how many entries the scan may return beyond its `limit`, if they fit the same page.
+ */
 export async function* scanView<V>(
   view: View<V>,
   options: ScanOptions,

@@ -133,7 +133,8 @@ export async function* scanPages(
         // work on the current page would delay it.
         await nextTurn(connection.timers);
       }
-      // A page may contain more entries than the scan's limit allows, so drop the excess.
+      // A page may contain more entries than the scan's limit allows, which makes `remaining`
+      // negative. Keep up to `spare` of those entries, and drop the rest.
       const excess = -remaining - spare;
       yield excess > 0
         ? { records: records.slice(0, -excess), count: count - excess }

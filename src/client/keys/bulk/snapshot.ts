@@ -1,5 +1,8 @@
 // The client side of a cluster-wide snapshot, which `kvctl backup` uses. This is unrelated to
 // `kv.snapshot`, which is a read-only transaction.
+//
+// A snapshot call has one of three steps: 'hold' creates the snapshot or keeps it alive, 'page'
+// reads from it, and 'let-go' releases it.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
@@ -106,8 +109,8 @@ export async function holdSnapshot(
     send({ step, snapshotMs, valuesAfterMs: 0, ...result }, BEST_EFFORT_OPTIONS).catch(
       () => undefined,
     );
-  // Send keepalives, so that replicas that serve no pages also retain the snapshot and can take
-  // over from a replica that fails.
+  // Replicas release a snapshot that has had no request for `SNAPSHOT_IDLE_MS`. Send keepalives, so
+  // that replicas that serve no pages also retain it and can take over from a replica that fails.
   let cancelKeepalive: CancelTimer;
   const scheduleKeepalive = (): void => {
     cancelKeepalive = connection.timers.after(SNAPSHOT_IDLE_MS / 4, () => {

@@ -63,6 +63,7 @@ export class SessionKv<V> implements KvSession<V> {
 
   constructor(view: View<V>, options: SessionOptions) {
     checkOptions(view.connection, 'session', SESSION_OPTIONS, options);
+    // `isStep` lets the requests of a running call go out even while the connection closes.
     this.#kv = view.withCodec(bytesCodec).withPlan({ isStep: true }).toKv();
     this.#view = view;
     this.#maxStaleMs = parseMaxStaleMs(options);
@@ -204,8 +205,9 @@ export class SessionKv<V> implements KvSession<V> {
 
     const result = new PromisedResult<R | undefined>();
     const key = Buffer.concat([prefix, seen.key]);
+    // An earlier batch may have an unsent write of this key, which must go first.
     getRequestState(connection).backlog.startBefore(key);
-    new ClientGet(connection, key, plan, { ...reader, onRecord }, result, 0).submit();
+    new ClientGet(connection, key, plan, { ...reader, onRecord }, result, /* index */ 0).submit();
     const found = await result.promise;
     this.#seenVersions.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {

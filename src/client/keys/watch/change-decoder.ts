@@ -112,9 +112,11 @@ export class ChangeDecoder<V> {
     const name = toKeyString(key);
     const lastDelivered = this.#recent.get(name) ?? this.#earlier.get(name);
     const type = isTombstone(record) ? 'delete' : 'put';
-    // Report the version at which the value last changed. A delete whose tombstone the nodes have
-    // discarded has lost its version, so it gets at least the last one delivered for the key.
+    // Report the version at which the value last changed, which a Paxos round that stores the same
+    // value again does not raise. `fields` is undefined in a keys-only watch.
     let version = fields?.changed ?? fields?.version ?? changedVersionOf(record);
+    // A delete whose tombstone the nodes have discarded has lost its version, so it gets at least
+    // the last one delivered for the key.
     if (type === 'delete' && lastDelivered !== undefined)
       version = higherVersion(version, lastDelivered.version);
     if (lastDelivered?.type === type && compareVersions(lastDelivered.version, version) === 0)

@@ -13,14 +13,15 @@ interface Delivery {
 export class DeliveredChanges {
   /** Maps each key to the index of its first number in `#numbers`. */
   readonly #offsets = new Map<string, number>();
+  /** For each key: the four fields of its version, then 1 for a put or 0 for a delete. */
   readonly #numbers: number[] = [];
 
   get size(): number {
     return this.#offsets.size;
   }
 
-  get(name: string): Delivery | undefined {
-    const offset = this.#offsets.get(name);
+  get(key: string): Delivery | undefined {
+    const offset = this.#offsets.get(key);
     if (offset === undefined) return undefined;
     const numbers = this.#numbers;
     const version = {
@@ -32,10 +33,10 @@ export class DeliveredChanges {
     return { type: numbers[offset + 4] === 1 ? 'put' : 'delete', version };
   }
 
-  set(name: string, type: Delivery['type'], version: Version): void {
+  set(key: string, type: Delivery['type'], version: Version): void {
     const numbers = this.#numbers;
-    const offset = this.#offsets.get(name) ?? numbers.length;
-    if (offset === numbers.length) this.#offsets.set(name, offset);
+    const offset = this.#offsets.get(key) ?? numbers.length;
+    if (offset === numbers.length) this.#offsets.set(key, offset);
     numbers[offset] = version.wallMs;
     numbers[offset + 1] = version.logical;
     numbers[offset + 2] = version.writerHi;

@@ -7,6 +7,7 @@
  * were renewed in time.
  */
 export class ExpiryTracker<T extends { readonly expiresAtMs: number }> {
+  /** The tracked values, by their key as a string. */
   readonly #byName = new Map<string, T>();
   /** Nothing expires before this time. */
   #earliestMs = Infinity;

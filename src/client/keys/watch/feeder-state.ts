@@ -1,4 +1,8 @@
 // The state that a connection's watches share for one feeder.
+//
+// A watch part's *cursor* holds its position in each replica's change buffer, and the progress of
+// its initial scan while that is unfinished. A part is *starting* while it scans or looks for a
+// feeder.
 
 import type { CallSignal } from '../../../core/cancellation.js';
 import { Window, type WindowTicket } from '../../../core/load/window.js';
@@ -42,6 +46,7 @@ export class FeederState {
    * one call is enough to find that out.
    */
   readonly #staleResponses = new Map<string, NodeFailure>();
+  /** When `#staleResponses` is next cleared. */
   #staleUntilMs = 0;
 
   constructor(
@@ -110,6 +115,10 @@ export class FeederState {
     }
   }
 
+  /**
+   * Whether a starting part can join a running group. It must have finished its scan, and must not
+   * be limited to small pages (`pageSize`).
+   */
   #canJoin(plan: WatchPlan, { mode, cursor, pageSize }: WatchPart): boolean {
     if (mode !== 'starting' || cursor.scan !== undefined || pageSize !== undefined) return false;
     return this.#polls.get(buildGroupName(plan))?.canContinue(cursor) === true;

@@ -68,7 +68,11 @@ export function fetchWatchPage(
 
 const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
-/** The retry loop for one page. */
+/**
+ * The retry loop for one page. For each try, the base class calls `route` to choose a node, and
+ * then `attempt`. The loop continues with `retry` (at once) or `pause` (after a backoff), and ends
+ * with `succeed` or `fail`.
+ */
 class WatchPage extends PageAttempts<WatchStep> {
   /** The search for another feeder. Undefined as long as the current feeder responds. */
   #search: FeederSearch | undefined;
@@ -122,7 +126,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     const feederState = getWatchRegistry(connection).getFeederState(feeder);
     // `LongPolls.run` calls this while the feeder is lagging, and abandons the call if it returns
     // true.
-    const mayLeave = () => {
+    const recordLagAndMayAbandon = () => {
       const hasStoppedSendingPages = feederState.health.recordLag();
       return hasStoppedSendingPages && feederState.health.hasSuccessor(part.cursor);
     };
@@ -131,7 +135,7 @@ class WatchPage extends PageAttempts<WatchStep> {
       feeder,
       plan.gte,
       call,
-      mayLeave,
+      recordLagAndMayAbandon,
       (callSignal) =>
         request.waitMs > 0
           ? connection.longPolls.getLink(feeder).fetchPage(request, callSignal)
@@ -174,6 +178,7 @@ class WatchPage extends PageAttempts<WatchStep> {
   }
 
   #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
+    // The initial scan of the existing keys is not finished yet.
     if (cursor.scan !== undefined) return 'starting';
     // A full page makes a part poll alone. The part keeps polling alone until a poll finds no
     // changes.
@@ -190,6 +195,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
     if (isProgress) getWatchRegistry(connection).retries.recordSuccess();
     const mustReset = this.#search.recordFailure(node, code);
+    // 'forgotten' tells the watch that no replica can resume the part.
     if (mustReset) return this.succeed({ kind: 'forgotten' });
     const wasFirstTry = this.#isFirstTry;
     this.#hasFailed = true;
@@ -297,6 +303,7 @@ class FeederSearch {
         node,
         // A node that has not failed comes first, and then the node that failed longest ago.
         lastFailure: this.#failures.get(node.name) ?? 0,
+        // One point for an unhealthy node, and one for a node that cannot resume the part.
         penalty:
           Number(node.health.isLaggingOrFailing(nowMs) || node.quarantined) +
           Number(!this.#hasPosition(node.name)),

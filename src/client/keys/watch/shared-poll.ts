@@ -1,5 +1,9 @@
 // The long poll of a watch group. The feeder remembers the group's key ranges, so a poll lists only
 // the ranges that were added or removed.
+//
+// Each watch part in the group has a *subscription*, which stands for its key range. A *position*
+// is an index in a replica's change buffer, and a *cursor* holds a set of partitions with one
+// position per replica.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { Cancellation } from '../../../core/cancellation.js';
@@ -163,7 +167,7 @@ export class SharedPoll {
     if (this.#interruptiblePoll === undefined) return;
     const request = this.#buildRequest(
       { ...this.#interruptiblePoll, added: [], removed: [], interrupt: true },
-      0,
+      /* waitMs */ 0,
     );
     this.#interruptiblePoll = undefined;
     void this.connection.longPolls.getLink(this.feeder).fetchPage(request);
@@ -172,7 +176,8 @@ export class SharedPoll {
   async #run(): Promise<void> {
     await nextTurn(this.connection.timers);
     for (let sequence = 1; !this.hasEnded; sequence++) {
-      // Watches with a backlog get at most every other poll, so that they cannot starve the rest.
+      // After a poll that was spent on the older changes of new subscriptions, the next poll adds
+      // none. New subscriptions thus get at most every other poll, and cannot starve the rest.
       const added = this.#isCatchingUp ? [] : [...this.#toAdd].slice(0, MAX_ADDED_PER_POLL);
       const response = await this.#poll(this.#prepareUpdate(sequence, added));
       if (response.kind === 'failure') return this.#dissolve(response.code);
@@ -293,8 +298,8 @@ export class SharedPoll {
     this.#isCatchingUp = reachedPosition < this.#position;
     this.#position = Math.max(this.#position, reachedPosition);
 
-    // The page stopped at a key whose range is busy or unreadable. The watches of that key must not
-    // hold up the others.
+    // `stoppedAt` is the first key that did not fit into the page or could not be read. The watches
+    // of that key must not hold up the others.
     if (group.stoppedAt.length > 0)
       this.#forEachSubscriptionOf(group.stoppedAt, (subscription) =>
         subscription.leave(POLL_ALONE),

@@ -1,4 +1,8 @@
 // A subscription is the membership of one watch part in a watch group (shared-poll.ts).
+//
+// The group sends one long poll after another to its feeder. A *position* says how far the changes
+// in one replica's change buffer have been delivered. A part's *cursor* holds its partitions and
+// one position per replica.
 
 import { intersects } from '../../../core/cluster/partition-set.js';
 import { toKeyString, type KeyStringRange } from '../../../core/watch/range-table.js';
@@ -31,7 +35,10 @@ export interface GroupProgress extends Pick<WatchCursor, 'positions'> {
  */
 export type NotifyWatch = (reason: 'changed' | 'progressed') => void;
 
-/** How a part continues after it has left its group. */
+/**
+ * How a part continues after it has left its group: its new mode, the node to try first, and the
+ * nodes that have failed it.
+ */
 export type GroupExit = Pick<WatchPart, 'mode' | 'feeder' | 'failures'>;
 
 interface Group {
@@ -92,7 +99,7 @@ export class Subscription implements KeyStringRange {
     // or is behind the part on some replica.
     let shared = progress.parts.get(this.#partitionsName);
     if (shared === undefined) {
-      shared = this.#mergeProgress(progress, new Map(), 0);
+      shared = this.#mergeProgress(progress, /* partPositions */ new Map(), /* resolvedMs */ 0);
       progress.parts.set(this.#partitionsName, shared);
     }
     const { cursor, resolvedMs } = this.#part;

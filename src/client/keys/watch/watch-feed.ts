@@ -1,6 +1,9 @@
 // Fetches the pages of one watch and merges them into one sequence. Each part has a *source* for
 // its next page: its own call, or a subscription. The watch's resume token is the encoded cursors
 // of all parts, joined with dots.
+//
+// A part's *cursor* holds its partitions, and its position in the change buffer of each replica
+// that could continue it.
 
 import { Cancellation } from '../../../core/cancellation.js';
 import {
@@ -46,7 +49,8 @@ export interface FeedPage {
  */
 interface Source {
   /**
-   * May be called only after the source has reported that it is ready. Throws if the watch cannot
+   * Returns a page, or says that the part must be split, or that no replica can resume it. May be
+   * called only after the source has reported that it is ready. Throws if the watch cannot
    * continue.
    */
   take(): WatchStep;
@@ -86,7 +90,7 @@ export class WatchFeed {
     private readonly connection: Connection,
     private plan: WatchPlan,
     from: string,
-    /** See {@link WatchPart.pageSize}. */
+    /** Limits each part's first page. The limit doubles with each page. */
     pageSize?: number,
   ) {
     this.#fromNow = from === 'now';

@@ -49,6 +49,7 @@ export interface WatchPart {
    *   groups.
    */
   readonly mode: 'starting' | 'grouped' | 'alone';
+  /** The part's partitions, and its position in each replica's change buffer. */
   readonly cursor: WatchCursor;
   /**
    * The time before which all acknowledged writes have been delivered, or 0 until a node has
@@ -70,7 +71,7 @@ export interface WatchPart {
 /** The result of requesting a part's next page. */
 export type WatchStep =
   | { readonly kind: 'page'; readonly records: readonly ScannedRecord[]; readonly next: WatchPart }
-  /** The best node stores only these partitions, so the part must be split. */
+  /** The chosen feeder stores only these of the part's partitions, so the part must be split. */
   | ({ readonly kind: 'split'; readonly partitions: PartitionSet } & Required<
       Pick<WatchPart, 'feeder' | 'failures'>
     >)

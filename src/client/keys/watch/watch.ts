@@ -12,6 +12,7 @@ import type { WatchPlan } from './watch-part.js';
 import { getWatchRegistry } from './watch-registry.js';
 import { checkOptions, listOptions, RANGE } from '../../api/unknown-options.js';
 
+/** The option names that `kv.watch` and `kv.cached` share. */
 export const WATCH = [...RANGE, 'key', 'consistency', 'signal'] as const;
 const WATCH_OPTIONS = listOptions<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']);
 
@@ -26,6 +27,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   readonly #view: View<V>;
   readonly #decoder: ChangeDecoder<V>;
   #plan: Plan | undefined;
+  /** Fetches pages of records from the nodes. `#decoder` turns them into events. */
   #feed: WatchFeed | undefined;
   /** Cancels the wait for the connection's first handshake. */
   readonly #ending = new AbortController();

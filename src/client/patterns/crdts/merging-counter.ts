@@ -56,6 +56,7 @@ class CounterShard {
   #pendingDelta = 0;
   /** The next write, until it starts. */
   #nextWrite: Promise<void> | undefined;
+  /** Resolves when the latest scheduled write has ended. Never rejects. */
   #idle: Promise<void> = Promise.resolve();
 
   constructor(
@@ -103,6 +104,7 @@ class CounterShard {
     try {
       return this.#recordWrite(sum, (await this.kv.put(this.#key, sum)).version);
     } catch (error) {
+      // The outcome 'none' means that the put certainly had no effect.
       if (!(error instanceof KvError) || error.outcome === 'none') throw error;
       // The outcome is unknown. Readers may have seen this sum, so later sums must include it.
       this.#recordWrite(sum, error.version ?? this.connection.stamp());

@@ -59,6 +59,7 @@ export function createMergingSet(context: PatternContext): MergingSet {
  * another field.
  */
 function buildFieldPrefix(field: string): string {
+  // Called only to reject a field that is not a string, or that UTF-8 cannot represent.
   encodeText('field', field);
   return `${JSON.stringify(field)}/`;
 }

@@ -1,3 +1,5 @@
+// The setup that `kv.mergingCounter`, `kv.mergingSet` and `kv.mergingMap` share.
+
 import type { KvDefaults } from '../../api/types/options.js';
 import { reportExtra } from '../../api/unknown-options.js';
 import type { View } from '../../keys/view.js';
@@ -7,6 +9,7 @@ import {
   allowContextWhileClosing,
 } from '../pattern-context.js';
 
+/** For each method of Kv, the first segment of its keys, as in `counter/NAME/`. */
 const KINDS = { mergingCounter: 'counter', mergingSet: 'set', mergingMap: 'map' };
 
 /**
@@ -27,6 +30,7 @@ export function openCrdt<T extends object>(
     ([key, method]: [string, (...args: unknown[]) => Promise<unknown>]) => [
       key,
       async (...args: unknown[]) => {
+        // `args[method.length]` is the first argument beyond the method's parameters.
         reportExtra(connection, `${type}.${key}`, args[method.length]);
         return connection.call(() => method(...args));
       },

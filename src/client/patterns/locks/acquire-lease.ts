@@ -2,6 +2,9 @@
 //
 // A lease expires when its record has not changed for a full TTL. `LeaseObserver` measures that on
 // monotonic clocks. The key's own, much longer TTL only removes abandoned records.
+//
+// One replica of the key keeps a queue of the waiters. When the lease is released, it gives the
+// next waiter a *turn*: a notice that this waiter may try to acquire the lease now.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
@@ -49,6 +52,10 @@ const TOO_SLOW_ADVICE =
 
 /** What an acquisition does next. README.md lists the transitions. */
 type State =
+  /**
+   * `yield` waits for a turn before the first try. `read` finds out who holds the lease. `queue`
+   * waits for a turn, or until the holder's lease expires.
+   */
   | { readonly kind: 'yield' | 'read' | 'queue' }
   /** `wasLate`: an earlier write succeeded, but its response was too late to be used. */
   | { readonly kind: 'try'; readonly expect: Expect<LeaseRecord>; readonly wasLate?: boolean }
@@ -171,7 +178,7 @@ class LeaseAcquirer {
     for (;;) {
       switch (state.kind) {
         case 'yield':
-          state = (await this.#waitForTurn(0)) ?? TRY_ABSENT;
+          state = (await this.#waitForTurn(/* pollMs */ 0)) ?? TRY_ABSENT;
           break;
         case 'read':
           state = await this.#read().catch(backOffOrThrow);
