@@ -19,7 +19,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
     ],
     tests: [
       /^test\/unit\/(core|coordinator|replica|maintenance|client)\//,
-      /^test\/features\/transactions\//,
+      /^test\/features\/(transactions|stages)\//,
     ],
   },
   transactions: {
