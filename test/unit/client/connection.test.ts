@@ -372,7 +372,7 @@ describe('closing', () => {
     const startMs = cluster.time.clock.monotonicMs();
     const closed = kv.close();
     const error = await runUntilSettled(cluster, page);
-    expect(error).toMatchObject({ code: 'UNAVAILABLE', message: /closed/ });
+    expect(error).toMatchObject({ code: 'UNAVAILABLE', message: expect.stringMatching(/closed/) });
     expect(cluster.time.clock.monotonicMs() - startMs).toBeLessThan(1_000);
     await runUntilResolved(cluster, closed);
   });

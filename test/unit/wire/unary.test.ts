@@ -307,7 +307,10 @@ describe('the unary calls of Kv', () => {
     for (const padding of ['', '.']) {
       coordinator.answerOf = () => refusedWith('NO_QUORUM', padding + '😀'.repeat(2_000));
       const error = await failureOf(client.get(text('k')));
-      expect(error).toMatchObject({ code: 'NO_QUORUM', message: /^\.?(😀)+\uFFFD?$/u });
+      expect(error).toMatchObject({
+        code: 'NO_QUORUM',
+        message: expect.stringMatching(/^\.?(😀)+\uFFFD?$/u),
+      });
     }
     coordinator.answerOf = answerOf;
   });
