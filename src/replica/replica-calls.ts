@@ -66,7 +66,9 @@ interface ReplicaCallDeps {
   readonly commit: GroupCommit;
   /** What is known in memory about the stored records, such as counts and corrupt keys. */
   readonly known: KnownRecords;
+  /** Delays a read or scan for writes that may be acknowledged, but are not yet stored here. */
   readonly gate: ReadGate;
+  /** Reads single records from the caches or the store. */
   readonly reads: ReadBatching;
   readonly scans: RangeScans;
   readonly rpcs: RpcDispatcher;
@@ -105,8 +107,8 @@ export class ReplicaCalls implements Peer {
     let refusal = isStopping()
       ? STOPPING
       : (this.#servingRefusal ?? validator.checkWrite(call, use));
-    // Tell the stage its decision at once, so that reads need not wait for the release to be
-    // synced.
+    // A release carries a transaction's decision. Tell the transaction's stage at once, so that
+    // reads need not wait for the release to be synced.
     if (refusal === undefined && call.source === 'release')
       this.deps.known.stages.find(call)?.learn(call.record);
     // If all checks passed, queue the write. `commit` responds later, unless it refuses it now.
@@ -137,7 +139,10 @@ export class ReplicaCalls implements Peer {
    */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     const refusal = this.#checkRead(call);
-    const wait = refusal || this.isForRebuild ? undefined : this.deps.gate.beforeRead(call);
+    // `wait` is set if an earlier write to the key may not be stored yet. It resolves to that write
+    // if a committed stage has it, to a refusal, or to undefined if the store can now be read.
+    const wait =
+      refusal === undefined && !this.isForRebuild ? this.deps.gate.beforeRead(call) : undefined;
     if (wait === undefined) return this.#read(call, slot, part, refusal);
     void wait.then((result) =>
       result instanceof StagedKey
@@ -150,6 +155,7 @@ export class ReplicaCalls implements Peer {
   #readCommitted(call: ReadCall, slot: number, part: 'record' | 'header', staged: StagedKey): void {
     const refusal = this.#checkRead(call);
     const committed = this.deps.reads.buildResponse(call, staged.record, part);
+    // Only if `isSuperseded` is set may the store have a newer record than the stage.
     if (refusal !== undefined || !staged.isSuperseded)
       return call.onRead(slot, refusal ?? committed);
     const onRead = (_: number, stored: ReadResponse): void => {
@@ -201,18 +207,20 @@ export class ReplicaCalls implements Peer {
     const earlier = isLive ? this.deps.gate.beforeScan(request) : undefined;
     const reading = this.#scan(request, deadlineMs);
     if (earlier === undefined) return reading;
-    // Earlier writes in the range are not stored yet. Where a page ends is known only once it has
-    // been read, and most pages of a long range contain none of their keys. So read the page first.
-    // If it reaches such a key, wait for the writes, and read the page again.
+    // `earlier` lists writes in the range that may be acknowledged, but are not stored yet. Where a
+    // page ends is known only once it has been read, and most pages of a long range contain none of
+    // their keys. So read the page first. If it reaches such a key, wait for the writes, and read
+    // the page again.
     return reading.then(async (page) => {
       if (page.kind !== 'page') return page;
       if (!earlier.keys.some((key) => hasPassed(request, page.scannedTo, key))) return page;
-      const committed = await earlier.wait();
-      return Array.isArray(committed) ? this.#scan(request, deadlineMs, committed) : committed;
+      const writesOrRefusal = await earlier.wait();
+      if (!Array.isArray(writesOrRefusal)) return writesOrRefusal;
+      return this.#scan(request, deadlineMs, writesOrRefusal);
     });
   }
 
-  /** `committed` are staged writes that the page must show. */
+  /** Reads one page, and merges in `committed`: the writes of committed, unreleased stages. */
   async #scan(
     request: ReplicaScan,
     deadlineMs: number,
@@ -224,9 +232,9 @@ export class ReplicaCalls implements Peer {
     if (refusal !== undefined) return refusal;
     // A page can be requested as a single hash (`asDigest`). A hash cannot say which keys are
     // corrupt or in doubt, and cannot be amended, so send the entries instead in those cases.
-    const isFinal =
+    const mayUseDigest =
       known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt && committed.length === 0;
-    const scan = isFinal ? request : { ...request, asDigest: false };
+    const scan = mayUseDigest ? request : { ...request, asDigest: false };
     const response = await scans.page(scan, deadlineMs);
     // `snapshotMs` selects a backup's frozen snapshot, for which the checks below do not apply.
     // Deleting a partition does not affect a snapshot, and a key that is corrupt there may be

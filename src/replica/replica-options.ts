@@ -12,6 +12,14 @@ import type { DamageOptions } from './folder/damaged-folder.js';
 import type { FolderIdentity } from './folder/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
+/**
+ * Four options determine how a damaged or outdated data folder is treated:
+ *
+ * - `trustFolder`: the operator confirms that the folder has lost nothing.
+ * - `hasCopies`: other nodes have copies of everything that this node stores.
+ * - `isAlone`: the cluster began with only this node.
+ * - `knows`: the features that this release supports.
+ */
 export interface LocalReplicaOptions
   extends SystemPorts, Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'> {
   readonly opener: StoreOpener;

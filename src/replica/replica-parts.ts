@@ -35,22 +35,27 @@ export interface StorageParts {
   /** The writer id, as hexadecimal characters. */
   readonly writer: string;
   readonly hlc: HybridClock;
+  /** Rejects versions and ballots that are too far ahead of the clock. */
   readonly driftCheck: DriftCheck;
   readonly horizonTable: HorizonTable;
   readonly changes: ChangeBuffer;
+  /** What is known in memory about the stored records: trees, key index, caches and stages. */
   readonly known: KnownRecords;
   readonly promises: PromisedBallots;
   readonly commit: GroupCommit;
+  /** Issues versions, and keeps them increasing across restarts. */
   readonly clockBound: ClockBound;
 }
 
 /** What the replica knows about its cluster. These parts store their state by group commit. */
 export interface MembershipParts {
+  /** The incarnations and commit counters that this node has seen of the other nodes. */
   readonly peerMemory: PeerMemory;
   readonly servingState: ServingState;
   readonly clusterIdentity: ClusterIdentity;
   readonly features: NodeFeatures;
   readonly memberList: MemberListStore;
+  /** Refuses calls that were routed with another member list, or to the wrong replica. */
   readonly placementGate: PlacementGate;
   readonly introductions: Introductions;
 }
@@ -68,21 +73,24 @@ export function buildStorageParts(
   const writerId = random.bytes(WRITER_ID_BYTES);
   const hlc = new HybridClock({
     wallMs: () => clock.wallMs(),
-    writer: { hi: readU32(writerId, 0), lo: readU32(writerId, 4) },
+    writer: { hi: readU32(writerId, 0), lo: readU32(writerId, WRITER_ID_BYTES / 2) },
     maxDriftMs,
+    // `clockBoundMs` is the stored limit on the wall time of this node's versions. Starting above
+    // it keeps versions increasing across restarts.
     after: maxVersionAt(folder.clockBoundMs),
     limitMs: folder.clockBoundMs,
   });
   const driftCheck = new DriftCheck({ nodeId, hlc, clock, maxDriftMs });
 
-  // Change counts start at a random value, so that a count from before a restart does not match by
-  // accident.
+  // Change counts start at a random multiple of 2^16, so that a count from before a restart does
+  // not match by accident.
   const firstChangeCount = readU32(random.bytes(4), 0) * 2 ** 16;
   const horizonTable = new HorizonTable(folder.horizons, firstChangeCount, () =>
     maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
   );
 
   const changes = new ChangeBuffer(options);
+  // The size of the buffer's ring of entries, after allowing for its bookkeeping.
   changes.bytes = ringBytesWithin(memory.changeBytes);
   const corrupt = new CorruptKeys(clock, options.maxRequestMs);
   const known = new KnownRecords(store, keyGroups, options, memory, trees, corrupt, changes);
@@ -97,6 +105,7 @@ export function buildStorageParts(
   const startWallMs = (): number => clock.wallMs() - (clock.monotonicMs() - startedAtMs);
   const commit = new GroupCommit({
     nodeId,
+    // Whether a version with this wall time may have reached the replica before this start.
     mayPredateStart: (wallMs) => wallMs <= maxAcceptedWallMs(startWallMs(), maxDriftMs),
     promises,
     known,

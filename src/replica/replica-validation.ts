@@ -45,8 +45,9 @@ export class ReplicaValidator {
     // Check for clock drift only where a version is new, as in a write. A copy from another
     // replica was checked there, and a Paxos accept is normally checked in its prepare phase.
     const { source, guard } = call;
-    // A *guard* is a condition that an accept carries. Unless it names a transaction's decision, it
-    // stands in for the prepare phase on this replica.
+    // But a guarded accept (one with a `guard`) skips the prepare phase on this replica, so its
+    // version is new here. The exception is a guard with a `decisionKey`, which stands for a vote
+    // on a transaction's decision instead of a promise.
     const servesAsPrepare = guard !== undefined && guard.decisionKey === undefined;
     const isNewVersion = source === 'write' || servesAsPrepare;
     return this.options.driftCheck.observeVersion(call.record, VERSION_OFFSET, isNewVersion);
@@ -58,7 +59,8 @@ export class ReplicaValidator {
     use: PartitionUse,
   ): ReplicaFailure | undefined {
     const { corrupt, gate } = this.options;
-    // If a record is later found to be corrupt, its repair waits until this deadline has passed.
+    // The coordinator may count this call's response until the deadline. If the record is later
+    // found to be corrupt, its repair must therefore wait until then.
     corrupt.recordDeadline(call.deadlineMs);
     return gate.checkCall(call, use) ?? corrupt.check(call.key);
   }

@@ -31,8 +31,8 @@ export class RpcDispatcher {
   }
 
   /**
-   * Calls the handler for `kind`. `refusal` is set if the replica is not serving. It is then
-   * returned instead, unless this kind is allowed in that state and the replica is not stopping.
+   * Calls the handler for `kind`. If the replica has a `refusal` for the call, returns that
+   * instead. RPCs that are allowed `whileNotServing` ignore every refusal except `STOPPING`.
    */
   async dispatch<K extends RpcKind>(
     kind: K,

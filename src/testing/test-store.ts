@@ -79,6 +79,8 @@ export interface TestStore extends AsyncDisposable {
 }
 
 const STORE_OPTIONS = listOptions<TestStoreOptions>()(['nodes', 'keyGroups', 'log', 'strict']);
+// The array must list exactly the fields of the type. The names after it are not in the type, but
+// are not reported as unknown either.
 const CONNECT_OPTIONS = listOptions<TestConnectOptions>()(
   [...DEFAULTS, 'nodes', 'strict'],
   'codec',
@@ -87,6 +89,8 @@ const CONNECT_OPTIONS = listOptions<TestConnectOptions>()(
 );
 const MAX_NODES = 9;
 const READY_TIMEOUT_MS = 30_000;
+/** The pause between readiness checks grows by 1 ms each time, up to this limit. */
+const MAX_READY_PAUSE_MS = 50;
 
 /**
  * Starts an in-memory cluster for tests on free ports of 127.0.0.1. It writes no files.
@@ -118,12 +122,15 @@ class InMemoryTestStore implements TestStore {
   readonly #log: Log | undefined;
   readonly #strict: boolean | undefined;
   readonly #connections: Kv<string>[] = [];
+  /**
+   * All nodes and connections use this clock. `isShared` tells them not to measure clock offsets.
+   */
   readonly #clock: Clock = { ...systemClock, wallMs: () => this.now(), isShared: true };
   /**
    * A node that is never started. A connection that is restricted to some nodes is redirected here
    * when it dials any other.
    */
-  readonly #unreachableNode = new TestNode('nowhere', false);
+  readonly #unreachableNode = new TestNode('nowhere', /* keyGroups */ false);
   #unreachableAddress = '';
   #members: readonly Member[] = [];
   /** The total time by which `advance` has moved the store's clock. */
@@ -144,6 +151,7 @@ class InMemoryTestStore implements TestStore {
   async open(): Promise<void> {
     this.#members = await Promise.all(this.#nodes.map((node) => node.listen()));
     this.#unreachableAddress = (await this.#unreachableNode.listen()).address;
+    // Healing starts every node that is not running, which here means all of them.
     await this.heal();
     this.kv = await this.connect();
   }
@@ -236,8 +244,9 @@ class InMemoryTestStore implements TestStore {
   async #waitUntilReady(): Promise<void> {
     const deadlineMs = systemClock.monotonicMs() + READY_TIMEOUT_MS;
     for (const node of this.#nodes) {
-      for (let pauseMs = 1; ; pauseMs = Math.min(pauseMs + 1, 50)) {
+      for (let pauseMs = 1; ; pauseMs = Math.min(pauseMs + 1, MAX_READY_PAUSE_MS)) {
         const status = await (await node.running)?.status();
+        // A killed node has no status, and is not waited for.
         if (status === undefined) break;
         const disconnectedPeer = status.peers.find(({ state }) => state !== 'connected');
         if (status.state === 'serving' && disconnectedPeer === undefined) break;

@@ -50,7 +50,7 @@ interface StepRecords {
   readonly until: number;
   /** By the hex form of the entry in the segment index. */
   readonly records: ReadonlyMap<string, IndexedRecord>;
-  /** The replica's change counter from before the reads. */
+  /** The replica's count of record changes before the reads, to detect later changes. */
   readonly changeSeq: number;
 }
 
@@ -89,6 +89,7 @@ export class Sweeper {
   constructor(
     private readonly store: Store,
     private readonly commit: GroupCommit,
+    /** What is known in memory about the stored records: Merkle trees, key index and stages. */
     private readonly knownRecords: KnownRecords,
     private readonly ports: Pick<SystemPorts, 'clock' | 'timers'>,
   ) {}
@@ -96,7 +97,8 @@ export class Sweeper {
   /**
    * The estimated total size of all records that are not tombstones. The average size comes from
    * the partitions that have been swept. A few are enough, because keys are spread over partitions
-   * by hash. Undefined if none has been swept, or the trees are not ready.
+   * by hash. Undefined if none has been swept, or the Merkle trees are not ready: they are still
+   * being computed from the records.
    */
   get liveBytes(): number | undefined {
     const { trees } = this.knownRecords;
@@ -109,7 +111,7 @@ export class Sweeper {
     return Math.round((bytes / keys) * (records - tombstones));
   }
 
-  /** Whether the last load of the key index hit unreadable data: see {@link reloadIndex}. */
+  /** Whether the last load of the in-memory key index hit unreadable data, and must be repeated. */
   get needsIndexReload(): boolean {
     return this.knownRecords.indexLoader.loadFailed;
   }
@@ -128,8 +130,9 @@ export class Sweeper {
    * recomputes its segment's digest. If the record on disk turns out to be intact, it is kept.
    * Rejects with a StoreError or a KvError.
    *
-   * If `record` was taken from a stage, `source` is the key's entry in that stage. Does nothing and
-   * returns undefined if the key's entry is no longer `source`, or if the trees are not ready.
+   * If `record` was taken from a stage, `source` is the key's write in that stage. Does nothing and
+   * returns undefined if the trees are not ready, or if there is a `record` and the key's staged
+   * write is now other than `source`.
    */
   async repair(
     key: Uint8Array,
@@ -219,6 +222,7 @@ export class Sweeper {
       signal.throwIfAborted();
       const startedAtMs = this.ports.clock.monotonicMs();
       const step = await this.#readStep(sweep);
+      // A sweep becomes invalid if the trees are cleared while it runs.
       await this.commit.runExclusive(async (batch) =>
         sweep.isValid ? this.#checkStep(sweep, step, batch) : undefined,
       );

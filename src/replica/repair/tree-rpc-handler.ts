@@ -42,8 +42,9 @@ export interface TreeRpcHandlerOptions {
   /** What is known in memory about the stored records, including the trees and corrupt keys. */
   readonly known: KnownRecords;
   /**
-   * Each partition's tombstone GC horizon: the version up to which tombstones are dropped. It is
-   * first `promised` and later `committed`. Tombstones below a committed one count as absent.
+   * Each partition's tombstone GC horizon: the version up to which tombstones are dropped. A
+   * horizon is first `promised` (older writes are rejected), and later `committed` (older
+   * tombstones are *hidden*: they count as absent).
    */
   readonly horizons: HorizonTable;
   readonly clock: Clock;
@@ -56,8 +57,8 @@ export interface TreeRpcHandlerOptions {
  */
 export class TreeRpcHandler {
   /**
-   * Returns whether hinted handoff is bringing that node up to date. If so, the node gets `busy`.
-   * The default is a placeholder, which is replaced after construction.
+   * Returns whether hinted handoff is bringing the given node up to date. If so, the node gets
+   * `busy`. The default is a placeholder, which is replaced after construction.
    */
   isCatchingUp: (nodeId: string) => boolean = () => false;
   /** The id of the node that holds the lease until `#leaseEndsMs`. */
@@ -88,23 +89,22 @@ export class TreeRpcHandler {
 
   /**
    * Compares the caller's combined digest of the requested partitions with this replica's. If they
-   * differ, the response has each partition's digest, or is `busy` if another node is comparing.
-   * The caller may be this node itself.
+   * differ, the response has each partition's digest, or is `busy` if another comparison or hinted
+   * handoff is in progress. The caller may be this node itself.
    */
   async digests(request: RpcBody<'digests'>): Promise<RpcResponse<'digests'> | ReplicaFailure> {
     const { from, partitions, combined, onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees, stages } = this.options.known;
     // The trees lack the records of stages, so wait for their release. If a stage stays undecided,
-    // refuse a caller that serves watches: a watch takes a comparison as proof that all earlier
-    // commits have been copied. Other callers may go on, to repair the other keys.
+    // refuse a caller that serves watches (`watched`): a watch takes a comparison as proof that all
+    // earlier commits have been copied. Other callers may go on, to repair the other keys.
     if (stages.size > 0 && from !== this.options.replica.nodeId) {
       const failure = await stages.whenReleased((stage) => stage.hasKeyIn(partitions));
       if (failure !== undefined && request.watched === true) return failure;
     }
-    // `watched` means that the caller serves watches, which may fail over to this node. They would
-    // resume from this node's change buffer. So keep recording, and report the buffer's epoch and
-    // position.
+    // The caller's watches may fail over to this node. They would resume from this node's change
+    // buffer. So keep recording, and report the buffer's epoch and position.
     const epoch =
       request.watched === true ? this.options.known.changeBuffer.keepRecording() : undefined;
     const watchFields = epoch && { changes: { epoch: epoch.id, position: epoch.position } };

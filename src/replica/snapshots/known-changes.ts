@@ -43,10 +43,12 @@ export class KnownChanges {
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
+    // A deduplication table may have further tables nested in it, which list requests too.
     for (const listedTable of listAllTables(table))
       this.#collectFromTable(toLatin1(key), listedTable, snapshotMs);
   }
 
+  /** `name` is the key as a Latin-1 string, which sorts like the key's bytes. */
   #collectFromTable(name: string, table: Uint8Array, snapshotMs: number): void {
     for (const request = new DedupTableReader(table); request.next();) {
       // The result is a code plus a flag bit, which is irrelevant here.

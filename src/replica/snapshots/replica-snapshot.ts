@@ -36,6 +36,9 @@ const NO_HORIZONS = new HorizonTable();
  * takes a *view* (a LevelDB snapshot) just before the first change after the snapshot time. Writes
  * with versions from before the snapshot time may still arrive afterwards. These *late* records are
  * kept in memory.
+ *
+ * `beforeBatch` collects late records until `stopCollecting`. Then `complete` resolves the intents
+ * of transactions, after which `page` reads the view merged with the late records.
  */
 export class ReplicaSnapshot {
   #view: StoreView | undefined;
@@ -53,6 +56,7 @@ export class ReplicaSnapshot {
    * The records with transaction intents that may have committed at or before the snapshot time.
    */
   readonly #intents: KeyRecord[] = [];
+  /** Set by {@link stopCollecting}. */
   isClosed = false;
   /** The late records in key order. Undefined until the snapshot is complete. */
   #sortedLate: readonly KeyRecord[] | undefined;
@@ -112,8 +116,9 @@ export class ReplicaSnapshot {
 
   /** Copies a record, and counts it towards the memory limit. Throws if that is exceeded. */
   #copyWithinLimit(key: Uint8Array, record: Uint8Array): KeyRecord {
+    // A late record's key is held twice: as bytes, and as a string in `#lateByKey`.
     this.#reserve(2 * key.length + record.length + LATE_OVERHEAD_BYTES);
-    // Copy both, because views would keep whole messages in memory.
+    // Copy both, because subarrays would keep whole messages in memory.
     return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
   }
 
@@ -145,15 +150,16 @@ export class ReplicaSnapshot {
     for (const key of intentKeys) {
       const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
       const [entry] = await readFirstPage(cursor, 1);
+      const record = entry?.[1];
       const isServed = this.served[partitionOf(hashKey(key, this.keyGroups))] === true;
-      if (entry && isServed && isIntact(hash32(key), entry[1])) this.#collectIntent(key, entry[1]);
+      if (record && isServed && isIntact(hash32(key), record)) this.#collectIntent(key, record);
     }
     const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
       const outcome = await fetchOutcome(decodeIntent(record) as Intent);
       if (outcome.kind === 'aborted' || outcome.version.wallMs > this.snapshotMs) return;
       const fields = resolveIntent(record, outcome);
-      // If the key's last change is not this transaction's, then the transaction only read the key,
-      // or a newer write supersedes its value.
+      // `changed` is the version of the key's last change. If that is not this transaction's, then
+      // the transaction only read the key, or a newer write supersedes its value.
       if (fields.changed !== outcome.version) return;
       // The value must win over the record with the intent. That record's version is higher than
       // the transaction's if a LINEARIZABLE read has stored the record again.

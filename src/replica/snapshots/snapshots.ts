@@ -44,7 +44,10 @@ interface SnapshotsOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'>
 
 export interface SnapshotPorts {
   readonly store: Store;
-  /** The memory for the late records of all snapshots. */
+  /**
+   * The memory that all snapshots share for *late records*: writes from before a snapshot's time
+   * that arrive after that time.
+   */
   readonly lateBytes: number;
   /** The keys whose records are corrupt. Its `repaired` counts the repairs so far. */
   readonly corrupt: CorruptKeys;
@@ -77,7 +80,7 @@ interface Replica extends RpcServer {
 
 interface ActiveSnapshot {
   readonly snapshot: ReplicaSnapshot;
-  /** The keys that have intents in its view. */
+  /** The keys that have intents in the snapshot's LevelDB view. Filled when the view is taken. */
   readonly intentKeys: readonly Uint8Array[];
   readonly placementVersion: number;
   readonly incarnation: Uint8Array;
@@ -110,6 +113,8 @@ export class Snapshots {
       // The request renews an existing snapshot.
       return this.#getAndRenew(snapshotMs) === undefined ? NOT_HELD : DONE;
     });
+    // `isBackedUp` means that a backup was completed from the snapshot, and `lacksRoles` that this
+    // backup omits roles and revocations.
     replica.registerHandler('release-snapshot', async ({ snapshotMs, isBackedUp, lacksRoles }) => {
       const wasHeld = this.#active.has(snapshotMs);
       this.#release(snapshotMs, 'it is no longer needed');
@@ -123,8 +128,8 @@ export class Snapshots {
   }
 
   /**
-   * Shows the accepted writes of a batch to each open snapshot, just before the batch is written.
-   * It never throws, so it cannot fail a write.
+   * Shows the accepted writes of a batch to each snapshot that is not closed yet, just before the
+   * batch is written. It never throws, so it cannot fail a write.
    */
   beforeBatch(group: { accepted(): readonly ApplyCall[] }): void {
     if (this.#active.size === 0) return;
@@ -205,6 +210,7 @@ export class Snapshots {
     const { snapshot, intentKeys, ended } = this.#begin(snapshotMs);
     const closeAtMs = snapshotMs + snapshotMarginMs(maxDriftMs);
     try {
+      // Sleep until 1 ms past `closeAtMs`, in steps no longer than the idle timeout.
       // Check the wall clock again after each sleep, in case it was set back in the meantime.
       while (clock.wallMs() <= closeAtMs) {
         await sleep(

@@ -21,7 +21,7 @@ export interface CorruptKey {
   readonly keyHash: KeyHash;
   /**
    * The monotonic time by which every request that this replica responded to before it found the
-   * damage has passed its deadline. See {@link CorruptKeys}.
+   * damage has passed its deadline. The repair waits until then.
    */
   readonly responsesExpireAtMs: number;
   /** Whether the damage masks the record, so that a read finds an intact older one, or none. */
@@ -91,6 +91,7 @@ export class CorruptKeys {
   add(key: Uint8Array, keyHash: KeyHash, isHidden = false): void {
     const mapKey = toLatin1(key);
     if (this.isFull || this.#keys.has(mapKey)) return;
+    // No request lasts longer than `maxRequestMs`, whatever deadline its call stated.
     const maxDeadlineMs = this.clock.monotonicMs() + this.maxRequestMs;
     const responsesExpireAtMs =
       Math.min(this.#latestDeadlineMs, maxDeadlineMs) + DEADLINE_MARGIN_MS;

@@ -1,5 +1,10 @@
 // The in-memory tombstone GC horizons of a replica, against which reads and writes are checked. A
-// horizon is promised, sealed and then committed (core/records/horizon.ts).
+// horizon passes through three steps (core/records/horizon.ts):
+//
+// 1. Promised: new writes at or below it are rejected.
+// 2. Sealed: so are *copies*, the records that repair brings from other replicas, unless their
+//    sender has committed the horizon.
+// 3. Committed: tombstones below it are *hidden*, which means that they count as absent.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { invariant } from '../../core/invariant.js';
@@ -21,7 +26,7 @@ import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { readCursorPages, StoreError, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_HORIZONS, horizonKey } from './layout.js';
-import { seal, unseal } from './meta.js';
+import { seal as addChecksum, unseal as verifyChecksum } from './meta.js';
 
 const WRITE_BELOW_HORIZON = refused(
   'REFUSED',
@@ -51,7 +56,8 @@ export class HorizonTable {
 
   /**
    * - `states`: the initial horizons, by partition.
-   * - `firstCount`: random at every start, so that the counts of different runs differ.
+   * - `firstCount`: the initial change count. It is random at every start, so that the counts of
+   *   different runs differ.
    * - `maxPlausibleWallMs`: returns the latest wall time that any correct clock can have put in a
    *   version.
    */
@@ -144,9 +150,10 @@ export class HorizonTable {
 export async function loadHorizons(store: Store): Promise<HorizonState[]> {
   const states = Array.from({ length: PARTITIONS }, () => NO_HORIZONS);
   for await (const entries of readCursorPages(store.cursor(ALL_HORIZONS), PARTITIONS)) {
-    for (const [key, sealed] of entries) {
+    for (const [key, stored] of entries) {
+      // The partition is the last byte of the key.
       const partition = key.at(-1) as number;
-      const bytes = unseal(key, sealed);
+      const bytes = verifyChecksum(key, stored);
       if (bytes?.length !== HORIZON_STATE_BYTES) throw checksumError(partition);
       states[partition] = readHorizons(bytes, 0);
     }
@@ -163,5 +170,5 @@ function checksumError(partition: number): StoreError {
 export function encodeHorizonEntry(partition: number, state: HorizonState): Uint8Array {
   const bytes = Buffer.allocUnsafe(HORIZON_STATE_BYTES);
   writeHorizons(state, bytes, 0);
-  return seal(horizonKey(partition), bytes);
+  return addChecksum(horizonKey(partition), bytes);
 }

@@ -94,11 +94,13 @@ export const ALL_STAGES = { gte: Uint8Array.of(STAGE, 0), lt: Uint8Array.of(STAG
 export const SENTINEL_KEY = Uint8Array.of(STAGE);
 
 /**
- * The `end` for a `Store.view` of the records. Each read of a view steps from its end to the next
- * live key. Here that takes one step, because horizons and the sentinel are never deleted.
+ * The upper bound for a point-in-time view (`Store.view`) of the records. To detect read errors,
+ * each read of a view seeks to this bound, and steps over deleted keys up to the next live key.
+ * Here that takes one step, because horizons and the sentinel are never deleted.
  */
 export const VIEW_END = Uint8Array.of(HORIZON);
 
+/** Builds the key of a stage. It has the form of a record's key, in another family. */
 export function stageKey(decisionKey: Uint8Array): Buffer {
   const key = recordKey(decisionKey);
   key[0] = STAGE;

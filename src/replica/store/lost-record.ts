@@ -7,7 +7,8 @@ import { compareRecords, HEADER_BYTES, isIntact } from '../../core/records/recor
 //
 //   25 zeros | length (4) | a record from the corrupt block, or nothing | older entry, or nothing
 //
-// The older entry is what the key has in lower LevelDB tables: a record, or another placeholder.
+// The length is that of the record that follows it. The older entry is what the key has in lower
+// LevelDB tables: a record, or another placeholder.
 
 /** Zeros in place of a record's header, so that the record checksum fails. */
 const PLACEHOLDER_PREFIX = Buffer.alloc(HEADER_BYTES);

@@ -10,7 +10,7 @@ import { KvError } from '../../core/errors.js';
 
 /** The number of the folder's format. All later formats must keep this entry as it is. */
 export const FORMAT_KEY = metaKey('format');
-/** The features that a release must support to open the folder, as JSON. Absent in format 4. */
+/** The features that a release must support to open the folder, as JSON. Format 4 lacks it. */
 export const NEEDS_KEY = metaKey('needs');
 /** The folder's owner: the cluster id, cluster name and node id, as JSON. */
 export const IDENTITY_KEY = metaKey('identity');
@@ -77,7 +77,7 @@ export function seal(key: Uint8Array, value: Uint8Array): Uint8Array {
   return sealInPlace(key, sealed);
 }
 
-/** Fills in the checksum of a value that follows it. */
+/** Writes the checksum into the first bytes of `sealed`, whose remainder holds the value. */
 function sealInPlace(key: Uint8Array, sealed: Uint8Array): Uint8Array {
   writeU32(sealed, 0, hash32Between(sealed, SEAL_BYTES, sealed.length, hash32(key)));
   return sealed;
@@ -139,6 +139,7 @@ export async function readMetaNumber(store: Store, key: Uint8Array): Promise<num
 }
 
 function checksumError(key: Uint8Array): StoreError {
+  // The name follows the one-byte prefix of all metadata keys.
   const name = Buffer.from(key.subarray(1)).toString('ascii');
   return new StoreError('corrupt', `its entry '${name}' fails its checksum`);
 }

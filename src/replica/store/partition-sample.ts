@@ -21,7 +21,8 @@ export interface PartitionSample {
  * The hash of the whole key selects its segment, so whole segments are an unbiased sample.
  */
 export async function samplePartition(store: Store, partition: number): Promise<PartitionSample> {
-  const { entries } = await readPage(store, partition, 0, SEGMENTS, MIN_SAMPLE_KEYS);
+  // Each entry is from the segment index, which lists the keys of each segment.
+  const { entries } = await readPage(store, partition, /* from */ 0, SEGMENTS, MIN_SAMPLE_KEYS);
   const counts = new Map<string, number>();
   let sample: PartitionSample = { keys: entries.length, group: NO_BYTES, groupKeys: 0 };
   for (const entry of entries) {

@@ -53,6 +53,7 @@ export class ReopeningStore implements Store {
       this.#store = undefined;
       await store.close();
     }
+    // The opener checks the files before they are opened. The callback then checks the contents.
     if ((await this.#opener.verify()) === 'damaged') {
       throw new StoreError('corrupt', 'its write-ahead log has lost writes');
     }
@@ -103,13 +104,17 @@ export class ReopeningStore implements Store {
   }
 
   /**
-   * Verifies the checksums of all files, or of one of `sliceCount` subsets. Does nothing while
-   * closed.
+   * Verifies the checksums of all files, or of subset number `slice` out of `sliceCount`. Does
+   * nothing while closed.
    */
   async checkFiles(slice?: number, sliceCount?: number): Promise<void> {
     await this.#store?.checkFiles?.(slice, sliceCount);
   }
 
+  /**
+   * Verifies the next unchecked file that begins at or before the key `upTo`. Returns false if
+   * there is none, or the store is closed.
+   */
   async checkNextFile(upTo?: Uint8Array): Promise<boolean> {
     return this.#store?.checkNextFile?.(upTo) ?? false;
   }

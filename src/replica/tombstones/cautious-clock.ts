@@ -11,23 +11,23 @@ const TRUST_AFTER_MS = 24 * 3_600_000;
  */
 export class CautiousClock {
   /** The offset of the trusted wall time from the monotonic clock. */
-  #baseMs: number;
+  #trustedOffsetMs: number;
   /** The monotonic time at which the current forward jump was first seen, if there is one. */
   #aheadSinceMs: number | undefined;
 
   constructor(private readonly clock: Clock) {
-    this.#baseMs = clock.wallMs() - clock.monotonicMs();
+    this.#trustedOffsetMs = clock.wallMs() - clock.monotonicMs();
   }
 
   wallMs(): number {
     const nowMs = this.clock.monotonicMs();
-    const baseMs = this.clock.wallMs() - nowMs;
-    const isAhead = baseMs > this.#baseMs + MAX_TRUSTED_STEP_MS;
+    const offsetMs = this.clock.wallMs() - nowMs;
+    const isAhead = offsetMs > this.#trustedOffsetMs + MAX_TRUSTED_STEP_MS;
     if (isAhead) this.#aheadSinceMs ??= nowMs;
     if (!isAhead || nowMs - (this.#aheadSinceMs as number) >= TRUST_AFTER_MS) {
-      this.#baseMs = baseMs;
+      this.#trustedOffsetMs = offsetMs;
       this.#aheadSinceMs = undefined;
     }
-    return Math.floor(nowMs + this.#baseMs);
+    return Math.floor(nowMs + this.#trustedOffsetMs);
   }
 }

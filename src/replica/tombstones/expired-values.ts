@@ -49,7 +49,8 @@ export class ExpiredValues {
   async replace(pass: ExpiryPassOptions): Promise<void> {
     const { partition, untilMs, signal } = pass;
     // `known` is the replica's in-memory knowledge of its records. Its Merkle trees also count each
-    // partition's records, and keep the *drop times*: when a record can first be dropped.
+    // partition's records, and keep the *drop times*: for each segment, when GC can first drop one
+    // of its tombstones or expiring values.
     const { trees, indexLoader } = this.options.known;
     if (indexLoader.isLoading) return;
     const { records, expiring } = trees.counts(partition);

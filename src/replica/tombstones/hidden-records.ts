@@ -144,6 +144,7 @@ export class HiddenRecords {
         this.#processSegments({ partition, horizon, dropTimes, keysPerSegment }, segments),
       );
     }
+    // The partition's earliest drop time is the minimum over its segments, which may have risen.
     dropTimes.raiseToEarliestSegment();
   }
 
@@ -177,6 +178,7 @@ export class HiddenRecords {
     }
     for await (const [entryKey, record] of this.#read(toRead)) {
       classify(entryKey, record);
+      // Remove the records collected so far whenever they reach the size limit.
       if (hiddenBytes < MAX_REMOVAL_BYTES) continue;
       while (hidden.size > 0) await this.#removeSome(hidden, changeSeq);
       hiddenBytes = 0;
@@ -197,6 +199,7 @@ export class HiddenRecords {
       const removeIfSame = (entryKey: Uint8Array, current: Uint8Array): void => {
         const [key, header] = [userKeyOfEntry(entryKey), hidden.get(entryKey) as Uint8Array];
         if (!haveSameHeader(current, header)) return;
+        // Throws if the record is of a kind that must never be garbage-collected.
         assertMayDrop(header);
         onSynced.push(commit.remove(batch, key, hashKey(key, known.keyGroups), header));
       };

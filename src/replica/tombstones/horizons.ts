@@ -120,6 +120,7 @@ export class Horizons {
     return this.#cautiousClock.wallMs();
   }
 
+  /** Responds with the encoded horizons of each requested partition. */
   async list({
     partitions,
   }: RpcBody<'horizons'>): Promise<RpcResponse<'horizons'> | ReplicaFailure> {
@@ -141,8 +142,8 @@ export class Horizons {
     // that the count includes. They are then in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
-    // Wait for stages up to the horizon. The comparison would miss their records, and the horizon
-    // could drop the decisions that they still need.
+    // Refuse while there are stages up to the horizon. The comparison would miss their records, and
+    // the horizon could drop the decisions that they still need.
     if (this.options.known.stages.hasAnyUpTo(partition, this.of(partition).promised)) return STAGED;
     return { kind: 'reply', ...this.#table.of(partition), changeCount };
   }
@@ -164,6 +165,8 @@ export class Horizons {
     const problem = checkRequest(request);
     if (problem !== undefined) return problem;
     const { partition, horizon, promised } = request;
+    // `promised` is the horizon that the caller had the replicas promise. If this replica has
+    // promised another since, a different node has taken over, and the commit is refused.
     const committed = commitHorizon(this.#table.of(partition), horizon, promised);
     if (committed === undefined) return NOT_SEALED;
     const response = await this.#setAndPersist(partition, committed);
@@ -179,6 +182,7 @@ export class Horizons {
     const problem = checkRequest(request);
     if (problem !== undefined) return problem;
     const { partition, horizon, promised } = request;
+    // As in `commit`, `promised` reveals whether a different node has taken over.
     const released = releaseHorizon(this.#table.of(partition), horizon, promised);
     if (released === undefined) return OTHER_PROMISE;
     return this.#setAndPersist(partition, released);
@@ -254,8 +258,8 @@ export class Horizons {
   }
 
   /**
-   * Rejects a horizon that is near or ahead of the clock, because it would block valid writes. A
-   * node that requests such a horizon has a wrong clock.
+   * Rejects a horizon that is less than half of `horizonLagMs` behind the clock, because it would
+   * block valid writes. A node that requests such a horizon has a wrong clock.
    */
   #checkClock(horizon: Uint8Array): ReplicaFailure | undefined {
     const { horizonLagMs } = this.options;

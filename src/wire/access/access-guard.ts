@@ -100,6 +100,7 @@ export class AccessGuard {
     // Any role that may scan all keys (empty bounds) may read the access record: it holds no
     // secrets, and backups must include it without admin permissions. Only admins may write it.
     const isAllowed = use === 'read' ? grant.mayScan(NO_BYTES, NO_BYTES) : grant.isAdmin;
+    // A plaintext connection has the admin grant, but may neither read nor write this record.
     if (isAllowed && role !== PLAINTEXT_ROLE) return undefined;
     const needs = use === 'read' ? 'admin or the right to read all keys' : 'admin';
     return this.#forbid(call, `may not ${use} the access record, which needs ${needs}`, key);
@@ -109,6 +110,7 @@ export class AccessGuard {
   checkRange(call: string, gte: Uint8Array, lt: Uint8Array): KvError | undefined {
     const role = this.#currentRole();
     if (role === undefined) return this.#missingRoleError(call);
+    // Every role may read the range that `kv.ping` scans, because it holds no keys.
     if (role.grant.mayScan(gte, lt) || isPingRange(gte, lt)) return undefined;
     const allowed = describeAllowedKeys('read', role.grant);
     return this.#forbid(

@@ -42,9 +42,9 @@ export function checkAccessChange(
   const before = expect.kind === 'value' ? decodeAccessIfValid(expect.value) : undefined;
   const after = decodeAccess(fields.value);
   for (const [name, revokedAtMs] of after.revoked) {
-    // A revocation rejects the certificates of a name that start before its time. A time in
-    // the future would therefore reject even new certificates until then. A time that is already
-    // stored is accepted, or it would block every other change.
+    // A revocation rejects the name's certificates whose validity begins before `revokedAtMs`. A
+    // time in the future would therefore reject even new certificates until then. A time that is
+    // already stored is accepted, or it would block every other change.
     if (revokedAtMs - wallMs > maxDriftMs && revokedAtMs !== before?.revoked.get(name)) {
       const aheadText = `is ${revokedAtMs - wallMs} ms ahead of the clock of the node`;
       throw invalidArgument(`revoked.${name}`, `${aheadText}, the limit is ${maxDriftMs}`);

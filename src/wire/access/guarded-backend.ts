@@ -108,6 +108,8 @@ export class GuardedBackend implements KvBackend {
       if (guard.checkRange('scan', range.gte, range.lt) === undefined) added.push(range);
       else forbidden.push(range.id);
     }
+    // The coordinator ties the group to `role`, and rejects the ranges whose ids are in
+    // `forbidden`.
     const checkedRequest = { ...request, group: { ...request.group, added }, role, forbidden };
     const page = await this.backend.page(checkedRequest, deadlineMs, signal);
     // The guard returns a different role object once the rules have changed.
@@ -121,6 +123,7 @@ export class GuardedBackend implements KvBackend {
   #checkCommit({ key: firstKey, record }: KvOperation): KvError | undefined {
     // A transaction that cannot be decoded is checked as a write of its first key. If that is
     // allowed, the coordinator rejects the transaction as malformed.
+    // An item without `write` only reads its key.
     const items = decodeTransaction(firstKey, record)?.items ?? [{ key: firstKey, write: {} }];
     let refusal: KvError | undefined;
     for (const { key, write } of items)
@@ -144,6 +147,7 @@ export class GuardedBackend implements KvBackend {
     }
     const onResponse = (response: NodeResponse): void => {
       const isApplied = response.result === RESULT_CODES.applied;
+      // The outcome `unknown` means that the put failed, but may have taken effect.
       if (isApplied || response.outcome === 'unknown') {
         for (const change of changes)
           guard.recordAction('put', isApplied ? change : `may have ${change}`);
@@ -155,10 +159,12 @@ export class GuardedBackend implements KvBackend {
   }
 }
 
+/** Builds the response to a rejected call. `SUCCESS_RESPONSE` only supplies the empty fields. */
 function toErrorResponse({ code, message }: KvError): NodeResponse {
   return { ...SUCCESS_RESPONSE, code, message };
 }
 
+/** Builds the response to a rejected page request. The outcome `none` means no effect. */
 function toNodeFailure({ code, message }: KvError): NodeFailure {
   return { kind: 'failure', code, outcome: 'none', message };
 }

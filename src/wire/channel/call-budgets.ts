@@ -8,8 +8,9 @@ import { v1 } from '../messages/messages.js';
 
 /**
  * A client's call holds its memory while it waits for calls between nodes. With a shared budget,
- * client calls could take all the memory and deadlock, so peers have their own budget. A peer acts
- * for many clients and must never be evicted, so peers have no limit on buffers.
+ * client calls could take all the memory and deadlock, so peers have their own budget. A budget
+ * closes a connection when buffered data exceeds `bufferBytes`. That must never happen to a peer,
+ * which acts for many clients, so peers have no such limit.
  */
 export function createBudgets(
   memory: ByteLimits,

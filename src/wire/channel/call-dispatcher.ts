@@ -11,8 +11,9 @@ import { estimateResponseBytes, type QueuedResponse } from './response-frames.js
 import type { ResponseWriter } from './response-writer.js';
 
 /**
- * A frame that was read before a pause still starts its calls, so a channel can exceed
- * `PAUSE_AT_CALLS`. Calls beyond this hard limit are rejected.
+ * The server stops reading a channel at `PAUSE_AT_CALLS` calls in flight. A frame that was already
+ * read still starts its calls, so a channel can exceed that number. Calls beyond this hard limit
+ * are rejected.
  */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 
@@ -30,7 +31,9 @@ export interface CallDispatcherOptions extends Pick<
   ChannelPorts,
   'clock' | 'timers' | 'log' | 'sizes'
 > {
+  /** Executes the calls. */
   readonly host: ChannelHost;
+  /** Counts the memory of the channel's calls, and queues those for which there is none. */
   readonly ledger: ChannelLedger;
   readonly writer: ResponseWriter;
   readonly logRefusal: (code: ErrorCode, message: string) => void;
@@ -46,7 +49,10 @@ export class CallDispatcher implements CallSource {
   peerNodeId = '';
   /** The calls that have not completed. */
   readonly #calls = new CallsById<ServerCallEntry>();
-  /** The last completed call that can still be canceled. See `CancellableCall.outlivesResponse`. */
+  /**
+   * The last completed call whose handle has `outlivesResponse`. The host still wants its
+   * cancellation, so that it can undo a call whose response the caller has ignored.
+   */
   #cancellableAfterResponse: ServerCallEntry | undefined;
 
   constructor(private readonly options: CallDispatcherOptions) {}
@@ -63,6 +69,7 @@ export class CallDispatcher implements CallSource {
       const reason = `${MAX_CALLS} calls are in flight on this channel, which is the limit`;
       return this.#fail(call, 'OVERLOADED', reason);
     }
+    // The memory that the call needs while it runs: its own record, and the records that it reads.
     const workBytes = request.record.length + estimateReadBytes(request, sizes);
     if (ledger.canRun(workBytes)) this.#run(call, request, workBytes);
     // Wait with a copy, because the message object may be reused.
@@ -73,7 +80,7 @@ export class CallDispatcher implements CallSource {
 
   /** Responds with an error instead of admitting the call. */
   refuse(request: v1.Call, code: ErrorCode, reason: string): void {
-    this.#fail(this.#receive(request, 0), code, reason);
+    this.#fail(this.#receive(request, /* arrivedAtMs, unused */ 0), code, reason);
   }
 
   cancel(id: number): void {
@@ -85,7 +92,9 @@ export class CallDispatcher implements CallSource {
     else call?.handle?.cancel();
   }
 
-  /** Cancels the running calls, and ignores their responses. The ledger must be closed. */
+  /**
+   * Cancels the running calls, and ignores their responses. Close the ledger before calling this.
+   */
   abandon(): void {
     const calls = this.#calls.list();
     this.#calls.clear();
@@ -94,7 +103,7 @@ export class CallDispatcher implements CallSource {
 
   respondSuccess(id: number): void {
     const call = this.#calls.get(id);
-    if (call !== undefined) this.#complete(call, id, 0);
+    if (call !== undefined) this.#complete(call, id, /* responseBytes */ 0);
   }
 
   respond(response: OutgoingResponse): void {
@@ -107,9 +116,10 @@ export class CallDispatcher implements CallSource {
     else this.#repeat(call, request, bytes);
   }
 
+  /** For fault injection: ends the call without a response. */
   simulateLoss(id: number): void {
     const call = this.#calls.get(id);
-    if (call !== undefined) this.#complete(call, undefined, 0);
+    if (call !== undefined) this.#complete(call, /* response */ undefined, /* responseBytes */ 0);
   }
 
   logRefusal(code: ErrorCode, message: string): void {
@@ -182,20 +192,27 @@ export class CallDispatcher implements CallSource {
     this.#wait(call, request, responseBytes);
   }
 
-  #complete(call: ServerCallEntry, response: QueuedResponse | undefined, bytes: number): void {
+  /**
+   * Ends the call, and queues its response. A bare id as the response means success without data.
+   */
+  #complete(
+    call: ServerCallEntry,
+    response: QueuedResponse | undefined,
+    responseBytes: number,
+  ): void {
     const { ledger, writer } = this.options;
     this.#calls.delete(call.id);
     if (call.handle?.outlivesResponse) this.#cancellableAfterResponse = call;
     // Update the ledger first, because `writer.add` may write a frame. Charging that frame to the
     // budget could start a waiting call.
-    ledger.complete(call, bytes);
+    ledger.complete(call, responseBytes);
     if (response !== undefined) writer.add(response);
     writer.scheduleFlush();
   }
 
   /** Completes a call that is not running. */
   #fail(call: ServerCallEntry, code: ErrorCode, reason: string): void {
-    this.#complete(call, this.#buildError(call, code, reason), 0);
+    this.#complete(call, this.#buildError(call, code, reason), /* responseBytes */ 0);
   }
 
   #buildError({ id }: ServerCallEntry, code: ErrorCode, reason: string): OutgoingResponse {

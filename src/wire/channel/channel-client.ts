@@ -44,7 +44,7 @@ const MAX_TIMEOUT_MARGIN_MS = 20;
 const MAX_RESPONSES_PER_FRAME = 65_536;
 /**
  * Calls that time out or are cancelled before they are written stay in the queue. They are removed
- * when they outnumber the calls in flight by this many.
+ * when they outnumber the calls in flight by more than this.
  */
 const MAX_FINISHED_IN_QUEUE = 1_024;
 /** `CallTable` resets the id of a call to this value when the call finishes. */
@@ -166,7 +166,8 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   send(call: OutgoingCall): void {
     if (!this.#admit(call)) return;
     this.#queue.push(call);
-    // If the server is not reading, timed-out calls accumulate in the queue.
+    // If the server is not reading, timed-out calls accumulate in the queue. The length is compared
+    // with twice the calls in flight, because it includes up to that many unfinished calls too.
     if (this.#queue.length > 2 * this.#calls.size + MAX_FINISHED_IN_QUEUE) {
       this.#queue = this.#queue.filter(({ id }) => id !== FINISHED_ID);
     }
@@ -297,6 +298,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     const welcome = welcomeFromWire(frame.welcome);
     // `checkWelcome` refuses an incompatible protocol. `checkPeer` adds the owner's own checks.
     let refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
+    // If this connection was dialed to replace a silent one, `keeps` ends one of the two.
     if (refusal === undefined && !this.#connections.keeps(connection)) return false;
     refusal ??= onWelcome?.(welcome);
     if (refusal !== undefined) {

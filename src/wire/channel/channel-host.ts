@@ -65,7 +65,7 @@ export interface CancellableCall {
   /**
    * If true, `cancel` is also called for a cancellation that arrives after the response was sent.
    * The caller has then ignored the response, so the host can undo the call, for example by
-   * releasing a new snapshot. A channel remembers only the last call with this flag.
+   * releasing a new snapshot. A channel remembers only the last completed call with this flag.
    */
   readonly outlivesResponse?: boolean;
 }

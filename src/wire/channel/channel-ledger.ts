@@ -21,7 +21,8 @@ export const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
  * - `received`: nothing.
  * - `waiting` for memory: its record, as buffer bytes.
  * - `running`: the memory that it needs, as work bytes.
- * - `completed`: its work bytes and its response, until the next flush.
+ * - `completed`: its work bytes and its response, until the next *flush*, which packs the queued
+ *   responses into frames.
  *
  * A call may skip states. It goes back only from `running` to `waiting`, if it is a read whose
  * response does not fit.
@@ -38,7 +39,7 @@ export interface LedgerEntry {
   readonly recordBytes: number;
   state: CallState;
   workBytes: number;
-  /** Set while the call is queued in the budget. */
+  /** While the call waits for memory: the callback with which the budget starts it. */
   claim: ByteClaim | undefined;
 }
 
@@ -50,7 +51,9 @@ export interface LedgerListener {
 
 /**
  * The memory accounting and flow control of one channel on a server. It does no I/O, and has no
- * clock. `ByteBudget`, which all connections of a node share, defines work and buffer bytes. Calls
+ * clock. It charges two kinds of bytes to the `ByteBudget` that all connections of a node share.
+ * *Work bytes* are held while a call runs, and other calls may wait for them. *Buffer bytes* hold
+ * data in transit. If there are too many of those, the budget *evicts* (closes) a connection. Calls
  * and responses of up to `SMALL_BYTES` (1 KiB) never wait.
  *
  * Every change of the budget can synchronously start waiting calls or evict a channel, this one
@@ -169,6 +172,7 @@ export class ChannelLedger {
     this.#started.charge(-workBytes);
   }
 
+  /** Charges a response frame until {@link endWrite} reports that it has left this process. */
   startWrite(frameBytes: number): void {
     this.#load.unwrittenBytes += frameBytes;
     this.#started.chargeBuffer(frameBytes);
@@ -181,12 +185,14 @@ export class ChannelLedger {
 
   /** Pauses at a `PAUSE_AT_*` limit or while a large write waits. Resumes at half the limits. */
   updateFlow(): void {
+    // `isThorough` says whether expensive invariant checks are enabled.
     if (isThorough()) this.#assertBalanced();
     const { calls, requestBytes, unwrittenBytes, waitingWrites } = this.#load;
     const fullness = Math.max(
       calls / PAUSE_AT_CALLS,
       requestBytes / PAUSE_AT_BYTES,
       unwrittenBytes / PAUSE_AT_UNWRITTEN_BYTES,
+      // A single waiting large write counts as full.
       waitingWrites,
     );
     if (this.#flow === 'reading' && fullness >= 1) this.#setFlow('paused');

@@ -9,7 +9,9 @@ import type { ServerStream } from './server-stream.js';
 
 export interface ResponseWriterOptions {
   readonly stream: Pick<ServerStream, 'write'>;
+  /** Counts the channel's calls and memory, and pauses reading when there are too many. */
   readonly ledger: ChannelLedger;
+  /** This node's incarnations and commit counter. Undefined if the client is an SDK. */
   readonly sender: SenderState | undefined;
   readonly timers: Timers;
   /** Called when the channel's load has fallen, so that it may resume reading, or end. */
@@ -20,7 +22,10 @@ export interface ResponseWriterOptions {
 export class ResponseWriter {
   #state: 'idle' | 'scheduled' | 'closed' = 'idle';
   #queue: QueuedResponse[] = [];
-  /** This node's incarnations at the time when the queued responses were produced. */
+  /**
+   * The incarnations (this node's own, and those that it knows of other nodes) at the time when the
+   * queued responses were produced.
+   */
   #queuedIncarnations: Incarnations | undefined;
   /** The incarnations that were last sent to the client. */
   #sentIncarnations: Incarnations | undefined;
@@ -31,7 +36,7 @@ export class ResponseWriter {
     return this.#queue.length === 0;
   }
 
-  /** Queues a response for the next flush. */
+  /** Queues a response for the next flush, which packs the queue into frames and writes them. */
   add(response: QueuedResponse): void {
     const incarnations = this.options.sender?.incarnations;
     // A frame states one set of incarnations for all its responses. If the set has changed, first
@@ -115,7 +120,8 @@ export class ResponseWriter {
     const { size } = frame;
     ledger.startWrite(size);
     stream.write(frame, () => {
-      // A release may start calls that are waiting for memory. Their responses go in a later flush.
+      // Freeing the frame's memory may start calls that are waiting for memory. Their responses go
+      // in a later flush.
       ledger.endWrite(size);
       if (ledger.flow === 'paused') timers.afterCallback(onRelease);
     });

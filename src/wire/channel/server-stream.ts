@@ -10,7 +10,10 @@ export interface ServerStream {
   readonly remoteAddress: string;
   /** Starts reading. Call this once. */
   listen(listener: ServerStreamListener): void;
-  /** Writes one frame. `onWritten` has the same contract as in `WriteFrame`. */
+  /**
+   * Writes one frame. Unless the stream has ended, `onWritten` is called when the frame has left
+   * this process. It must not use the stream synchronously, or Node.js may crash.
+   */
   write(frame: FrameWriter, onWritten: () => void): void;
   /** Stops reading. The client may still send one flow-control window, which is buffered. */
   pause(): void;

@@ -283,15 +283,21 @@ function decodeResponse(
   }
 }
 
+/** Indexed by their number on the wire. */
 const HEALTH_STATUSES: readonly HealthStatus[] = ['UNKNOWN', 'SERVING', 'NOT_SERVING'];
+// The protobuf tags of the only field of the health request, and of its response.
+const SERVICE_NAME_TAG = 10;
+const STATUS_TAG = 8;
 
 /**
  * The standard gRPC health check. Its two messages have one field each, so they are encoded by
- * hand: tag 10 is the service name, and tag 8 is the status.
+ * hand.
  */
 export const HEALTH_CHECK = {
   path: '/grpc.health.v1.Health/Check',
-  request: { encode: (name: HealthService) => protobuf.Writer.create().uint32(10).string(name) },
+  request: {
+    encode: (name: HealthService) => protobuf.Writer.create().uint32(SERVICE_NAME_TAG).string(name),
+  },
   response: { decode: decodeHealth },
 };
 
@@ -300,7 +306,7 @@ function decodeHealth(bytes: Uint8Array): HealthStatus {
   let status = 0;
   while (reader.pos < reader.len) {
     const tag = reader.uint32();
-    if (tag === 8) status = reader.int32();
+    if (tag === STATUS_TAG) status = reader.int32();
     // Skip an unknown field. The low three bits of its tag are its wire type.
     else reader.skipType(tag & 7);
   }

@@ -133,7 +133,10 @@ function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
       awaitPlain<SampleReport>(call(caller, CLUSTER_SERVICE.samplePartition, { partition })),
     /** Returns the node's recent slow requests. */
     slow: () => awaitPlain<SlowResponse>(call(caller, slow, {})),
-    /** Returns the node's recent log events. `after` skips those that an earlier call returned. */
+    /**
+     * Returns the node's recent log events. Only those with a sequence number above `after` are
+     * included.
+     */
     events: (after = 0) => awaitPlain<{ events: LoggedEvent[] }>(call(caller, events, { after })),
   };
 }
@@ -161,7 +164,10 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
       if (summary !== undefined) return summary;
       throw new KvError('INCOMPATIBLE', `${endpoint} ended without a summary`, { node: endpoint });
     },
-    /** Makes the node read all its records twice. The last report is the result. */
+    /**
+     * Makes the node read all its records twice, by a scan and by key, and compare the two. The
+     * last report is the result.
+     */
     checkDisk: (onReport: (report: DiskCheckReport) => void) => stream(checkDisk, {}, onReport),
     /**
      * Compares this node's data with that of every other node, and repairs both sides. It does not

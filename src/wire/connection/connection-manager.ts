@@ -38,8 +38,8 @@ const CHECK_INTERVAL_MS = { min: 125, max: 1_000 };
  */
 const SILENT_CHECKS = 3;
 /**
- * Replaces `SILENT_CHECKS` while the kernel's send buffer is full. Node.js reads nothing then, and
- * a slow link drains that buffer in large steps, so longer silences are normal.
+ * Applies instead of `SILENT_CHECKS` while the kernel's send buffer is full. Node.js reads nothing
+ * then, and a slow link drains that buffer in large steps, so longer silences are normal.
  */
 const SILENT_CHECKS_IF_BLOCKED = 12;
 /** A connection that is silent for this long is closed, even if there is no replacement. */
@@ -347,6 +347,7 @@ export class ConnectionManager<C extends Transport = Transport> {
    * long one may come from a stalled event loop.
    */
   #recordRoundTrip(roundTripMs: number): void {
+    // The first measurement on a connection has no predecessor, and is used alone.
     const previousMs = this.#roundTripMs || roundTripMs;
     const latencyMs = Math.min(roundTripMs, previousMs, CHECK_INTERVAL_MS.max);
     this.#checkIntervalMs = Math.max(latencyMs, CHECK_INTERVAL_MS.min);
@@ -392,6 +393,7 @@ export function reconnectDelayMs(
   fraction: number,
 ): number {
   if (isOverloaded) return backoffMs(OVERLOADED_BACKOFF, failures, fraction);
-  // Wait between half and all of the exponential bound. The overloaded case uses its whole range.
+  // `backoffMs` scales an exponentially growing bound by its last argument. Use only the upper half
+  // of that range here.
   return backoffMs(DEFAULT_BACKOFF, failures, 0.5 + fraction / 2);
 }

@@ -36,6 +36,8 @@ import { decodeNodePage, encodePageRequest, PAGE_CALL_KINDS } from '../messages/
 import { KV_SERVICE } from '../messages/services.js';
 import { codeFromWire, outcomeFromWire } from '../messages/status.js';
 
+const MAX_UTF8_BYTES_PER_CHAR = 3;
+
 type LinkerOptions = Pick<
   ChannelClientOptions,
   'clock' | 'timers' | 'random' | 'tls' | 'bounds' | 'dialer' | 'maxBackoffMs'
@@ -129,8 +131,8 @@ class ChannelLink implements Link {
 }
 
 /**
- * A get, put, commit or outcome query. The record in its response is copied out of the frame,
- * because applications retain it.
+ * A get, a put, a commit, or a query for the outcome of an earlier write. The record in its
+ * response is copied out of the frame, because applications retain it.
  */
 class OutgoingOperation extends OutgoingCall {
   constructor(
@@ -142,8 +144,7 @@ class OutgoingOperation extends OutgoingCall {
       call.key.length +
         call.record.length +
         call.options.expect.length +
-        // A character takes up to 3 bytes in UTF-8.
-        call.options.zone.length * 3,
+        call.options.zone.length * MAX_UTF8_BYTES_PER_CHAR,
     );
   }
 
@@ -160,7 +161,8 @@ class OutgoingOperation extends OutgoingCall {
       consistency: consistencyToWire(options.level),
       zone: options.zone,
       receipt: options.receipt,
-      // The request id and the minimum version share one field on the wire.
+      // One field on the wire carries either the request id of an outcome query, or the minimum
+      // version that the caller accepts.
       version: options.requestId.length > 0 ? options.requestId : options.minVersion,
       expect: options.expect,
       traceparent: options.traceparent,
@@ -217,7 +219,8 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
 function decodeNodeResponse(response: v1.Answer): NodeResponse {
   const { code, record, header, version, lockAgeMs } = response;
   // `result` says what a linearizable write did. Nodes store it together with `SERIAL_FLAG`, a bit
-  // for their own deduplication. A node that does not know the bit returns it, so clear it here.
+  // for their own deduplication. A node of an earlier release does not know the bit and returns it
+  // too, so clear it here.
   const result = response.result & ~SERIAL_FLAG;
   const isEmpty = record.length + header.length + version.length + result === 0;
   if (isEmpty && code === v1.ErrorCode.ERROR_NONE && !response.receipt) return SUCCESS_RESPONSE;
@@ -235,6 +238,7 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
     outcome: outcomeFromWire(response.outcome),
     message: response.message,
     record: record.length === 0 ? undefined : detachFromFrame(record),
+    // The header of the newer record, if the write was shadowed.
     shadowingHeader: header.length === 0 ? undefined : header,
     receipt: response.receipt ? tryDecodeReceipt(response.receipt) : undefined,
   };
@@ -243,6 +247,7 @@ function decodeNodeResponse(response: v1.Answer): NodeResponse {
     ...decoded,
     ...(result === 0 ? {} : { result }),
     ...(version.length === 0 ? {} : { version: detachFromFrame(version) }),
+    // For a lock's record: how long it has been unchanged.
     ...(lockAgeMs === 0 ? {} : { lockAgeMs }),
   };
 }
@@ -289,7 +294,10 @@ class OutgoingQuery<T> extends OutgoingCall {
     deadlineMs: number,
     private readonly resolve: (response: T | NodeFailure) => void,
   ) {
-    super(deadlineMs, (fields.body?.length ?? 0) + (fields.zone?.length ?? 0) * 3);
+    super(
+      deadlineMs,
+      (fields.body?.length ?? 0) + (fields.zone?.length ?? 0) * MAX_UTF8_BYTES_PER_CHAR,
+    );
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {

@@ -107,7 +107,11 @@ const APPLY_KINDS = {
 const APPLIED: ApplyResponse = { kind: 'applied' };
 const ABSENT = { kind: 'absent' } as const;
 
-/** Stores a record on the replica: a plain write, a Paxos accept, or a copy made by repair. */
+/**
+ * Sends a record to the replica. Its `source` says what it is: a plain `write`, a Paxos `accept`, a
+ * `copy` made by repair, or a step of a transaction. The steps are `stage`, `release` and `drop`,
+ * which discards a stage.
+ */
 export class OutgoingApply extends OutgoingReplicaCall {
   constructor(
     peer: CallCarrier,
@@ -123,7 +127,8 @@ export class OutgoingApply extends OutgoingReplicaCall {
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, record, source, horizon, guard, placementVersion, traceparent } = this.call;
     // A guard makes a Paxos accept conditional. The caller is one vote short of a majority, and the
-    // receiver stores the record only if it can cast that vote itself.
+    // receiver stores the record only if it can cast that vote itself. A stage has a guard too, of
+    // which only `seenCommit` is set.
     if (guard !== undefined) {
       return {
         id,
@@ -195,6 +200,8 @@ export class OutgoingRead extends OutgoingReplicaCall {
     const isBelowMajority = this.call.isBelowMajority === true;
     // On the wire, the level ONE stands for any read below a majority.
     const consistency = isBelowMajority ? v1.Consistency.ONE : null;
+    // `mayGoBack` says that the caller accepts that a later read returns an older value. Null omits
+    // a field from the message.
     const mayGoBack = (isBelowMajority && this.call.mayGoBack) || null;
     return { id, kind, timeoutMs, key, consistency, mayGoBack, placementVersion, traceparent };
   }
@@ -263,6 +270,8 @@ export class OutgoingPrepare extends OutgoingReplicaCall {
         record: record.length === 0 ? undefined : record,
         header: header.length === 0 ? undefined : header,
         horizon: horizon.length === 0 ? undefined : horizon,
+        // These two are only for the key of a transaction's decision: the version of the replica's
+        // stage, and whether the replica has restarted, and so may have lost its stage.
         staged: version.length === 0 ? undefined : version,
         hasRestarted: restarted || undefined,
       };
@@ -313,7 +322,7 @@ export class OutgoingPeerQuery<T> extends OutgoingReplicaCall {
   }
 }
 
-/** Validates and converts the response to a ping. */
+/** Validates and converts the response to a ping. `start` is a random id of the node's process. */
 export function pongFromWire(pong: v1.Pong): PingResponse {
   return {
     kind: 'pong',

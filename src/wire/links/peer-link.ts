@@ -52,7 +52,7 @@ export interface PeerLinkOptions
   readonly selfId: string;
   /** The configuration that all nodes of the cluster must share. It is sent in the handshake. */
   readonly facts: ClusterFacts;
-  /** Returns the random id of this node's cluster. It is empty while unknown, and by default. */
+  /** Returns the random id of this node's cluster. It is empty while unknown. */
   readonly clusterIdentity: () => string;
   readonly faults: LinkFaults;
   readonly onState: (state: PeerLinkState) => void;
@@ -138,6 +138,8 @@ export class PeerLink implements Peer, CallCarrier {
       fields: {
         kind: v1.CallKind.CALL_REPLICA_SCAN,
         body,
+        // On the wire, the level ONE stands for any read below a majority. `mayGoBack` says that
+        // the caller accepts that a later read returns an older value. Null omits a field.
         consistency: isBelowMajority ? v1.Consistency.ONE : null,
         mayGoBack: (isBelowMajority && request.mayGoBack) || null,
         placementVersion,
@@ -188,7 +190,7 @@ export class PeerLink implements Peer, CallCarrier {
   /** Connects to the node's new address. Calls in flight fail as if the channel had broken. */
   moveTo(address: string): void {
     if (address === this.address || this.#closed) return;
-    void this.#channel.close(0);
+    void this.#channel.close(/* graceMs */ 0);
     this.address = address;
     this.#channel = this.#connect();
     this.state = CONNECTING;
@@ -227,6 +229,7 @@ export class PeerLink implements Peer, CallCarrier {
               'WRONG_CLUSTER',
               `${address} is the address of node ${welcome.nodeId}, not ${nodeId}`,
             ),
+      // The owner may refuse the node too, by its cluster identity.
       onWelcome: (welcome) => onGreeted?.(welcome.clusterIdentity ?? ''),
       onState: (state) => this.#onState(state),
       onSenderState: (incarnations, commitCounter) =>

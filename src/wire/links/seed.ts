@@ -25,7 +25,7 @@ export function querySeed(
     const finish = (response: SeedResponse | ReplicaFailure): void => {
       cancelTimer();
       signal.removeEventListener('abort', giveUp);
-      void link.close(0);
+      void link.close(/* graceMs */ 0);
       resolve(response);
     };
     const giveUp = (): void => finish(unreachableFailure(link.state.reason));

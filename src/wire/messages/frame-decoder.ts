@@ -10,8 +10,8 @@
 // - Protobuf groups and overlong varints are malformed here, even in unknown fields.
 // - More than `MAX_MESSAGES` calls, responses, or keys and records of a batch are refused.
 //
-// Each `case` is a field's tag: its number × 8, plus 2 if it has a length. The functions throw if
-// the bytes are malformed.
+// Each `case` is a field's tag: its number × 8, plus 2 if it has a length. proto/quorate.proto
+// documents the fields. The functions throw if the bytes are malformed.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
@@ -19,13 +19,14 @@ import { ChunkReader } from './frame-reader.js';
 import { v1 } from './messages.js';
 
 /**
- * The most calls or responses that a valid frame can have: each has an id, and so takes at least
- * four bytes. A decoded one takes over 200 bytes, so without this limit a large frame of empty
- * messages could exhaust the heap.
+ * The most calls or responses that a valid frame can have. A sender starts a new frame at
+ * `FRAME_CUT_BYTES`, and each message has an id, and so takes at least four bytes. A decoded one
+ * takes over 200 bytes, so without this limit a large frame of empty messages could exhaust the
+ * heap.
  */
 const MAX_MESSAGES = FRAME_CUT_BYTES / 4;
 
-/** The byte fields of the calls are views into `bytes`. */
+/** Decodes a client's frame. The byte fields of the calls are views into `bytes`. */
 export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
   const reader = new ChunkReader([bytes]);
   const frame: v1.CallFrame = { hello: null, calls: [], cancelled: [] };
@@ -45,7 +46,10 @@ export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
   return frame;
 }
 
-/** Decodes a frame without joining its chunks. For byte fields, see {@link ChunkReader.bytes}. */
+/**
+ * Decodes a server's frame without joining its chunks. A byte field is a view if it lies in one
+ * chunk, and otherwise a copy.
+ */
 export function decodeAnswerFrame(chunks: readonly Uint8Array[]): v1.AnswerFrame {
   const reader = new ChunkReader(chunks);
   const frame: v1.AnswerFrame = {
@@ -187,7 +191,10 @@ function readPacked(reader: ChunkReader, numbers: number[]): void {
   reader.leave(bytesAfter);
 }
 
-/** Decodes the message `More`. The keys and records are views into `bytes`. */
+/**
+ * Decodes the message `More`, which lists the further writes of a batch as alternating keys and
+ * records. They are views into `bytes`.
+ */
 export function decodeMore(bytes: Uint8Array): Uint8Array[] {
   const reader = new ChunkReader([bytes]);
   const writes: Uint8Array[] = [];

@@ -27,9 +27,19 @@ export class FrameReader extends protobuf.Reader {
   }
 }
 
-/** A varint of 64 bits has at most ten bytes, each with seven bits. */
+/**
+ * A varint of 64 bits has at most ten bytes, each with seven bits. The eighth bit (0x80) says that
+ * more bytes follow.
+ */
 const MAX_VARINT_BITS = 70;
+/** A tag is the field number × 8 plus the wire type, and field numbers start at 1. */
+const MIN_TAG = 8;
 const MAX_TAG = 0xffff_ffff;
+// Protobuf's wire types.
+const VARINT = 0;
+const FIXED_8_BYTES = 1;
+const LENGTH_DELIMITED = 2;
+const FIXED_4_BYTES = 5;
 
 /**
  * Reads protobuf values from a message that arrived in chunks, none of them empty. Every method
@@ -129,12 +139,12 @@ export class ChunkReader {
 
   /** Skips the value of an unknown field. Groups are refused, because proto3 has none. */
   skip(tag: number): void {
-    if (tag < 8 || tag > MAX_TAG) throw new Error(`invalid tag ${tag}`);
+    if (tag < MIN_TAG || tag > MAX_TAG) throw new Error(`invalid tag ${tag}`);
     const wireType = tag & 7;
-    if (wireType === 0) this.uint64();
-    else if (wireType === 2) this.bytes();
-    else if (wireType === 1 || wireType === 5) {
-      for (let left = wireType === 1 ? 8 : 4; left > 0; left--) this.#readByte();
+    if (wireType === VARINT) this.uint64();
+    else if (wireType === LENGTH_DELIMITED) this.bytes();
+    else if (wireType === FIXED_8_BYTES || wireType === FIXED_4_BYTES) {
+      for (let left = wireType === FIXED_8_BYTES ? 8 : 4; left > 0; left--) this.#readByte();
     } else throw new Error(`invalid wire type ${wireType}`);
   }
 

@@ -7,6 +7,7 @@
 // - `seenCommit`: the receiver's commit counter, as the sender last saw it.
 // - `receipt`: a report of how each replica responded, or in a call, the request for that report.
 // - `more`: how many calls with the next ids get the same response.
+// - `mayGoBack`: the reader accepts that a later read returns an older value.
 //
 // Each `put...` helper writes one field at an offset and returns the next offset. Each `...Size`
 // helper returns a field's encoded size. As in proto3, zero and empty values are omitted, except by
@@ -108,7 +109,10 @@ const COMMIT_COUNTER_TAG = 24;
  * earlier attempt of the write can take effect. Most puts set it.
  */
 const ENCODED_FRESH_FIELD = Uint8Array.of(0x98, 1, 1);
+/** The encoding of `Call.mayGoBack = true`, in the same form. */
 const ENCODED_MAY_GO_BACK_FIELD = Uint8Array.of(0xd0, 1, 1);
+/** The size of a boolean field that is true: a one-byte tag and the value 1. */
+const TRUE_FIELD_BYTES = 2;
 
 /**
  * Builds one frame incrementally. The result is identical to the generated encoder's output for the
@@ -175,7 +179,7 @@ export class FrameWriter {
       bytesSize(record) +
       bytesSize(version) +
       numberSize(consistency) +
-      (receipt === true ? 2 : 0) +
+      (receipt === true ? TRUE_FIELD_BYTES : 0) +
       bytesSize(zone) +
       bytesSize(traceparent) +
       bytesSize(body) +
@@ -243,7 +247,7 @@ export class FrameWriter {
       numberSize(result) +
       numberSize(more) +
       numberSize(lockAgeMs) +
-      (restarted === true ? 2 : 0);
+      (restarted === true ? TRUE_FIELD_BYTES : 0);
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(record));
     let offset = this.#length;
     out[offset++] = RESPONSES_TAG;

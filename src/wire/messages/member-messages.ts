@@ -61,7 +61,16 @@ const list = v.optional(
 const commonFields = { clusterIdentity: text, version: count, list };
 /** The tag of a successful response. */
 const kind = v.literal('reply');
-/** A {@link MemberReport}, with the field names of {@link WireReport}. */
+/**
+ * A node's report on its part in a membership change ({@link MemberReport}).
+ *
+ * - `places`: for each partition, whether the node holds it, is copying it, or is not a replica.
+ * - `obstacle`: why the next list must wait for this node, or empty.
+ * - `isBusy`: whether the node is serving client requests.
+ * - `needsSeeds`: whether the node was started without the addresses of other members.
+ * - `held`, `copied`: the records in the partitions that it serves, and in those that it is
+ *   gaining.
+ */
 const report = v.object({
   places: v.array(v.picklist(PARTITION_STATES)),
   obstacle: v.string(),
@@ -76,7 +85,8 @@ const report = v.object({
 /** A Paxos acceptor's state: its promised and accepted ballots, and the list that it accepted. */
 const votes = v.optional(v.object({ promised: text, accepted: text, proposal: list }));
 
-// The `member-list` messages, whose JSON has other names for three fields.
+// The `member-list` messages, whose JSON has other names for three fields: `knock` for
+// `joinAddress`, `places` for `partitionStates`, and `obstacle` for `waitReason`.
 type ListRequest = RpcRequest<'member-list'>;
 type ListResponse = RpcResponse<'member-list'>;
 type WireListRequest = Omit<ListRequest, 'joinAddress'> & {

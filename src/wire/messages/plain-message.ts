@@ -4,8 +4,8 @@ import { v1 } from './messages.js';
 
 /**
  * The type of a generated protobuf message as a plain, read-only object with all its fields.
- * `Overrides` overrides the fields that are optional, or that have a narrower type than protobuf can
- * express.
+ * `Overrides` gives the types of the fields that are optional, or that have a narrower type than
+ * protobuf can express.
  *
  * A later release may send a string, such as a node state, that the narrower type does not list. It
  * is passed through, because operators need reports most during an upgrade. So code may compare and

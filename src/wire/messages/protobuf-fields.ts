@@ -26,6 +26,7 @@ export function elementSize(bytes: { readonly length: number }): number {
   return 1 + varintSize(bytes.length) + bytes.length;
 }
 
+/** A varint has seven bits per byte, so the thresholds are 2^7, 2^14, 2^21 and 2^28. */
 function varintSize(value: number): number {
   if (value < 0x80) return 1;
   if (value < 0x4000) return 2;

@@ -92,6 +92,7 @@ export function decodePageRequest(call: v1.Call): PageRequest {
       kind: 'snapshot',
       step,
       snapshotMs: momentMs,
+      // For an incremental backup: records that last changed up to this time come without values.
       valuesAfterMs,
       // These two matter only when the snapshot is released. They say that a backup of all keys was
       // completed from the snapshot, and that this backup omits the access roles.
@@ -101,6 +102,8 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   if (kind === PAGE_CALL_KINDS.watch && request.group)
     return groupPollFromWire(scan, request.group as GroupUpdate, request.waitMs);
   if (kind === PAGE_CALL_KINDS.watch) return changesFromWire(scan, request);
+  // A `salvage` scan repairs no replica, and so needs no writable disk. A `countOnly` scan counts
+  // the keys instead of listing them all.
   if (request.salvage) return { ...scan, salvage: true };
   return request.countOnly ? { ...scan, countOnly: true } : scan;
 }

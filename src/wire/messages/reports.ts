@@ -60,6 +60,10 @@ export type NodeStatusReport = Plain<
     partitionKeys?: readonly number[];
   }
 >;
+/**
+ * The state of the link to one peer. `tripped` means that its circuit breaker is open, and
+ * `refused` that the handshake was rejected.
+ */
 export type PeerStatusReport = Plain<
   v1.PeerStatus,
   { state: 'connected' | 'connecting' | 'tripped' | 'refused' }
@@ -79,7 +83,8 @@ export type StatusRequestOptions = Partial<Plain<v1.StatusRequest>>;
 
 export type RepairStatusReport = Plain<v1.RepairStatus, { rounds: readonly RepairRoundReport[] }>;
 /**
- * The last anti-entropy comparison with one peer. `mended` means that differences were repaired.
+ * The last anti-entropy comparison with one peer. `never` means that there has been none, and
+ * `mended` that differences were repaired.
  */
 export type RepairRoundReport = Plain<
   v1.RepairRound,
@@ -125,6 +130,10 @@ export type ExplainedReplica = Plain<
     expiresAtMs?: number;
   }
 >;
+/**
+ * What one node knows about a key besides its record. `promised` and `committed` are the horizons
+ * of the key's partition, and `rounds` the last anti-entropy comparison with each other replica.
+ */
 export type LocalKeyReport = Plain<
   v1.LocalKey,
   {
@@ -153,7 +162,9 @@ export function statusToWire(report: NodeStatusReport): v1.NodeStatus.$Propertie
   return { ...report, hlc: versionToWire(report.hlc), contents: report.contents ?? null };
 }
 
-/** Omits the fields about partitions that the node did not send, which protobuf decodes as empty. */
+/**
+ * Omits the fields about partitions that the node did not send, which protobuf decodes as empty.
+ */
 export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
   const { partitionDigests, partitionKeys, ...status } = plainMessage(decoded) as NodeStatusReport;
   return {

@@ -5,7 +5,10 @@
 // 3. The receiver's `encodeRpcResponse` builds an `AskReply` message, using `responseToWire`.
 // 4. The caller's `decodeRpcResponse` validates the response, using `responseFromWire`.
 //
-// Each `require*` function returns the valid value, or throws INVALID_ARGUMENT.
+// Each `require*` function returns the valid value, or throws INVALID_ARGUMENT. Some names in the
+// proto file differ from those in the code. `field` is an RPC's name there, and the codecs
+// translate the fields: `fence` is a horizon, `mark` a change count, and `momentMs` a snapshot's
+// time.
 
 import { toHex } from '../../core/bytes.js';
 import { CLUSTER_IDENTITY_BYTES, IDENTITY_BALLOT_BYTES } from '../../core/cluster/votes.js';
@@ -118,6 +121,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       state: REPLICA_STATES[response.state] ?? 'refilling',
     }),
   },
+  // Asks the receiver to remember a node's incarnation.
   'record-incarnation': {
     field: 'recordLife',
     fromWire: ({ nodeId, incarnation }: v1.RecordLife) => ({
@@ -126,8 +130,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
-  // The proto file calls a horizon `fence`. This RPC reads the current horizons, and the next four
-  // change them.
+  // This RPC reads the current horizons, and the next four change them.
   horizons: {
     field: 'fences',
     fromWire: ({ partitions }: v1.FencesRequest) => ({ partitions: requirePartitions(partitions) }),
@@ -179,7 +182,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     ...EMPTY_RESPONSE,
   },
   // Anti-entropy compares hash trees from the top down, with `digests` (partitions), `segments`
-  // (groups, and then their leaves) and `keys`.
+  // (groups, and then their leaves) and `keys`. `onlyPulls` (on the wire, `takes`) means that the
+  // caller sends no records, and `watched` that it serves watches.
   digests: {
     field: 'digests',
     toWire: (request): v1.DigestsRequest.$Properties => ({
@@ -258,12 +262,15 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
+  // Starts a backup's snapshot if `isNew` is set, and otherwise renews it.
   'hold-snapshot': {
     field: 'hold',
     toWire: snapshotToWire,
     fromWire: ({ momentMs, isNew }: v1.HoldAsk) => ({ snapshotMs: momentMs, isNew }),
     ...EMPTY_RESPONSE,
   },
+  // `isBackedUp` means that a backup was completed from the snapshot, and `lacksRoles` that this
+  // backup omits roles and revocations.
   'release-snapshot': {
     field: 'letGo',
     toWire: snapshotToWire,
@@ -483,7 +490,7 @@ function horizonFromWire({ partition, fence }: Pick<v1.FenceRequest, 'partition'
   };
 }
 
-/** Decodes a request that commits or releases a promised horizon. */
+/** Decodes a request that commits a sealed horizon, or undoes its seal. */
 function settleHorizonFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
   const horizon = horizonFromWire(request);
   return { ...horizon, promised: requireBytesCopy(request.promised, HORIZON_BYTES, 'promised') };

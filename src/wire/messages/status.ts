@@ -133,11 +133,13 @@ export function errorToStatus(error: KvError, node: string): Status {
     [TRAILER_CODE]: code,
     [TRAILER_OUTCOME]: error.outcome,
     [TRAILER_RETRYABLE]: String(error.retryable),
+    // A text trailer may contain only printable ASCII.
     [TRAILER_NODE]: (error.node ?? node).replace(/[^ -~]/g, '?'),
   };
   const bytes = receipt && v1.Receipt.encode(receiptToWire(receipt)).finish();
   if (bytes !== undefined && bytes.length <= MAX_RECEIPT_BYTES)
     trailers[TRAILER_RECEIPT] = asBuffer(bytes).toString('base64');
+  // The receiver knows each code's default advice, so only other advice is sent.
   if (advice !== ERROR_CODES[code].advice)
     trailers[TRAILER_ADVICE] = Buffer.from(truncate(advice)).toString('base64');
   if (requestId !== undefined && requestId.length <= MAX_REQUEST_ID_CHARACTERS)
@@ -146,9 +148,9 @@ export function errorToStatus(error: KvError, node: string): Status {
 }
 
 /**
- * The inverse of {@link errorToStatus}. `outcome` is used if the server sent none. It must be
- * `unknown` for calls that modify data, because a broken connection does not reveal whether they
- * took effect.
+ * The inverse of {@link errorToStatus}. `proxy` describes the proxy that the call went through, if
+ * any. `outcome` is used if the server sent none. It must be `unknown` for calls that modify data,
+ * because a broken connection does not reveal whether they took effect.
  */
 export function errorFromStatus(
   status: Status,

@@ -85,6 +85,7 @@ function expectationToWire(expect: Expectation): v1.Expectation.$Properties {
   return expect.kind === 'value' ? { value: expect.value } : { absent: true };
 }
 
+/** Omits the flag `lost` (a compare-and-set failed), because `found` is set in just that case. */
 export function writeResultFromWire(response: v1.PutResponse): UnaryWriteResult {
   const { lost: _, ...written } = plainMessage(response) as UnaryWriteResult & { lost: boolean };
   return written;

@@ -66,9 +66,10 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly welcome: () => Welcome;
   /** The version of the package. */
   readonly release: string;
-  /** Absent if the membership cannot change. */
+  /** Starts membership changes, and reports their progress. */
   readonly members: MemberChanges;
   readonly observer: NodeDiagnostics;
+  /** Finds the most frequent key group in a sample of the partition's keys. */
   readonly samplePartition: (partition: number) => Promise<SampleReport>;
   readonly announcement: StopAnnouncements;
   /**

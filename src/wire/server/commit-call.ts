@@ -78,8 +78,9 @@ function buildCommitResponse(
   }
   if (response.version)
     return { requestId, committed: true, version: versionToWire(readVersion(response.version, 0)) };
-  // Without a version, a condition has failed. The response then has one entry per item, and only
-  // the entries of failed items hold a record. Report the first such item, and its current record.
+  // Without a version, a condition has failed. `response.record` then encodes a list with one entry
+  // per item: the key's current record if the item's condition failed, and otherwise undefined.
+  // Report the first failed item.
   const found = decodeFound(response.record);
   const failedIndex = found.findIndex((record) => record !== undefined);
   return {

@@ -19,6 +19,8 @@ import { accountOf } from './unary-accounts.js';
  * until its caller has read the response.
  */
 const MAX_LARGE_CALLS = 64;
+/** The caller supplies the member id, so an error message quotes only this much of it. */
+const MAX_QUOTED_ID_CHARACTERS = 64;
 
 export type ForwardCall = ServerWritableStream<Buffer, Buffer>;
 
@@ -102,8 +104,8 @@ export class Forwarder {
       bytes: v1.ForwardRequest.encode(forwarded).finish(),
       // If the connection fails, the member may or may not have executed the call.
       outcome: 'unknown',
-      // An infinite deadline cannot be sent. Streams are sent without a deadline, so a call that
-      // has none is sent as a stream.
+      // An infinite deadline cannot be sent. `UnaryCaller` omits the deadline header for streams,
+      // so a call without a deadline is sent as a stream.
       isStream: isStream || remainingMs === Infinity,
       timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
@@ -153,7 +155,10 @@ export class Forwarder {
       const reason = link
         ? link.state.reason || `it has not accepted ${nodeId}`
         : 'it is not a member';
-      throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${reason}`);
+      throw new KvError(
+        'UNAVAILABLE',
+        `${nodeId} cannot reach ${member.slice(0, MAX_QUOTED_ID_CHARACTERS)}: ${reason}`,
+      );
     }
     const connectionKey = `${member} ${hasCertificate}`;
     const existing = this.#connections.get(connectionKey);

@@ -20,6 +20,9 @@ import type { ForwardCall, Forwarder } from './forwarder.js';
 import { AccessGuard, type AccessControl } from '../access/access-guard.js';
 import type { MethodPermission, ServicePermissions } from '../access/method-rules.js';
 
+/** The limit on the caller's address in a relayed call, which ends up in the audit log. */
+const MAX_CLAIMED_ADDRESS_CHARACTERS = 64;
+
 export interface GateOptions<Services> {
   readonly nodeId: string;
   /** Looks up the caller by the remote address of its connection. */
@@ -159,7 +162,7 @@ export class Gate<Services> {
    * gains none by naming another caller. The audit log names both.
    */
   #resolveForwardedCaller(claimed: v1.IForwardedCaller, sender: Caller): Caller {
-    const from = `${claimed.from?.slice(0, 64)} through ${sender.principal?.name ?? sender.from}`;
+    const from = `${claimed.from?.slice(0, MAX_CLAIMED_ADDRESS_CHARACTERS)} through ${sender.principal?.name ?? sender.from}`;
     // A sender without TLS cannot vouch for an identity, so the claim is ignored.
     if (sender.principal === undefined) return { from, principal: undefined };
     const forbidden = this.#createGuard(sender).checkMethod('Cluster.Forward for others', 'node');

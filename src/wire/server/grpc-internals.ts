@@ -7,7 +7,9 @@ import { findUncompressedStream, onHttp2Server } from './http2-streams.js';
  * A startup check that throws if grpc-js no longer has the private fields through which the server
  * reaches a call's HTTP/2 stream. It wraps a dummy stream in call objects, as a grpc-js server
  * would, and verifies that `findUncompressedStream`, which reads those fields, finds it again.
- * It also verifies that `onHttp2Server` sees the HTTP/2 server of an injector.
+ *
+ * It also verifies that the hook `onHttp2Server` is called when grpc-js creates an HTTP/2 server.
+ * grpc-js creates one for each *injector*, through which it accepts existing connections.
  */
 export async function checkGrpcInternals(): Promise<void> {
   // Import dynamically, so that a module that has moved fails this check rather than the whole

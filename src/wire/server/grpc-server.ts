@@ -96,8 +96,10 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     interceptors: [createAccountingInterceptor(clientBudget, ports, options.nodeId)],
     ...(security && { 'grpc.max_connection_idle_ms': security.ports.limits.idleMs }),
   });
+  // Divides the memory for unary calls among the connections, by limiting their HTTP/2 streams.
   const streamLimits = new StreamLimits(memory.bufferBytes);
-  // Test stores can run in Bun and Deno, whose HTTP/2 servers differ. They keep the fixed limit.
+  // In-memory test clusters can run in Bun and Deno, whose HTTP/2 servers differ. There, every
+  // connection keeps the fixed stream limit from `buildServerOptions`.
   if (!('bun' in process.versions || 'deno' in process.versions))
     onHttp2Server(server, (created) => streamLimits.manage(created));
   /** The open channels, each with the remote `ADDRESS:PORT` of its connection. */

@@ -31,11 +31,14 @@ export class GrpcStream implements ServerStream {
   }
 
   listen(listener: ServerStreamListener): void {
+    // grpc-js delivers messages only if `#http2` is undefined. It strips their gRPC prefix, which
+    // the listener expects, so the prefix is added again.
     this.call
       .on('data', (message: Buffer) => listener.onData(addGrpcPrefix(message)))
       .on('end', () => listener.onHalfClose())
       .on('cancelled', () => listener.onClose())
       .on('error', () => listener.onClose());
+    // Take over the raw bytes from grpc-js.
     this.#http2?.removeAllListeners('data').on('data', (chunk: Buffer) => listener.onData(chunk));
   }
 

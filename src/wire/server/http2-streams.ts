@@ -33,7 +33,10 @@ interface GrpcServerInternals {
   createHttp2Server: (credentials: unknown) => Http2Server;
 }
 
-/** Calls `listener` with each HTTP/2 server that grpc-js creates: one per connection injector. */
+/**
+ * Calls `listener` with each HTTP/2 server that grpc-js creates. It creates one for each injector,
+ * the object through which it accepts existing connections.
+ */
 export function onHttp2Server(server: Server, listener: (created: Http2Server) => void): void {
   const internals = server as unknown as GrpcServerInternals;
   const create = internals.createHttp2Server.bind(server);
@@ -51,7 +54,8 @@ const widenedSessions = new WeakSet<Http2Session>();
  * KiB, a sender would stall in the middle of each large message.
  */
 export function widenReceiveWindow(call: ServerCall): void {
-  // Test stores can run in Bun, where a server stalls at 64 KiB once its window has been enlarged.
+  // In-memory test clusters can run in Bun, where a server stalls at 64 KiB once its window has
+  // been enlarged.
   if ('bun' in process.versions) return;
   const { session } = streamOf(call);
   // The client may have disconnected already.

@@ -85,6 +85,7 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
   /** Starts reading one page of a scan, a watch (`CALL_CHANGES`) or a snapshot (`CALL_HOLD`). */
   #startPage(call: v1.Call, channel: CallSource): CancellableCall {
     const signal = new Cancellation();
+    // If `#readPage` sets `outlivesResponse`, `cancel` is called even after the response was sent.
     const handle = { cancel: () => signal.abort(), outlivesResponse: false };
     this.respondAsync(channel, call, this.#readPage(call, signal, handle));
     return handle;
@@ -101,8 +102,9 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
     const page = await backend.page(request, deadlineMs, signal);
     if (page.kind !== 'page') return buildErrorResponse(call.id, page);
     if (request.kind === 'snapshot' && request.snapshotMs === 0) {
-      // This call has created a snapshot. If the caller's cancellation crosses the response, the
-      // caller never learns the snapshot's time and cannot release it. So release it here.
+      // A `snapshotMs` of 0 asks for a new snapshot, so this call has created one. If the caller's
+      // cancellation crosses the response, the caller never learns the snapshot's time and cannot
+      // release it. So release it here. The step `let-go` releases a snapshot.
       const release = { ...request, step: 'let-go', snapshotMs: page.snapshotMs ?? 0 } as const;
       handle.outlivesResponse = true;
       signal.addEventListener('abort', () => {
@@ -134,8 +136,9 @@ class ChannelOperation implements KvOperation, CancellableCall {
   readonly record: Uint8Array;
   readonly options: CallOptions;
   readonly fresh: boolean;
-  /** This field and the next are set by wrapping backends, for cancellation and for metrics. */
+  /** Set by a backend that forwards a copy of this operation, so that it can cancel the copy. */
   delegate: KvOperation | undefined;
+  /** Set by a backend that records metrics. */
   meter: ResponseMeter | undefined;
   readonly #id: number;
 

@@ -101,7 +101,7 @@ interface OperationSpec extends Pick<KvOperation, 'kind' | 'key'> {
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
   /**
    * True if the caller supplied the version or request id. The write may then be a retry of one
-   * that took effect, so every failure has the outcome `unknown`.
+   * that took effect, so every failure has the outcome `unknown`, never `none` (no effect).
    */
   readonly mayBeRetry?: boolean;
 }
@@ -295,6 +295,7 @@ class KvService {
         key,
         record,
         options,
+        // Only writes have a record. A write with a new version cannot have had an earlier attempt.
         fresh: record.length > 0 && !mayBeRetry,
         deadlineMs,
         onResponse(result) {

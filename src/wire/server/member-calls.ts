@@ -53,6 +53,7 @@ function memberChangeFromWire(request: v1.ChangeMembersRequest): MemberChange {
   switch (kind) {
     case 'abort':
       return { kind, absent };
+    // The `-cells` kinds add or remove whole cells instead of single members.
     case 'add':
     case 'add-cells':
       requireOneToMax(nodes.length, MAX_MEMBERS, 'nodes');
@@ -62,6 +63,7 @@ function memberChangeFromWire(request: v1.ChangeMembersRequest): MemberChange {
     case 'remove-cells':
       return { kind: 'remove', id: requireValidName('id', request.id), absent, cell: true };
     case 'replace':
+      // `nodes` must hold exactly the new member.
       requireOneToMax(nodes.length, 1, 'nodes');
       return { kind, id: requireValidName('id', request.id), by: nodes[0] as Member, absent };
     case 'zone':

@@ -8,7 +8,8 @@
 //
 // All kinds of call share the protobuf message `Call`, so its fields mean different things for
 // different kinds. The proto file calls a horizon `fence`. The level ONE marks any read below a
-// majority.
+// majority, whose flag `mayGoBack` says that the caller accepts that a later read returns an older
+// value.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { hashKey, type KeyHash } from '../../core/cluster/key-groups.js';
@@ -149,7 +150,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
         return this.#applyGuarded(call, channel, 'accept');
       case v1.CallKind.CALL_PREPARE:
         return this.#prepare(call, channel);
-      // The next three commit a transaction through stages. See `StageStep`.
+      // The next three store a transaction's stage, release it, or discard it without a decision.
       case v1.CallKind.CALL_STAGE:
         return this.#applyGuarded(call, channel, 'stage');
       case v1.CallKind.CALL_RELEASE:
@@ -190,6 +191,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       const clash = `another node also uses the id ${nodeId}, or this node dialed its own address`;
       return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
+    // A node can join only if its release supports membership changes.
     const mayJoin = nodeId !== '' && hello.knows.includes(MEMBER_LIST_FEATURE);
     const namesCluster = hello.clusterId !== '';
     if (namesCluster && (mayJoin || idsOf(welcome.members).includes(nodeId))) {
@@ -233,6 +235,8 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    * - `horizon`: for a promise, the highest horizon among the replicas that have already voted.
    * - `seenCommit`: this replica's commit counter, as the coordinator last saw it. The replica
    *   uses the counter to reject a condition that is out of date.
+   *
+   * A transaction's stage is handled here too. Its condition has only `seenCommit`.
    */
   #applyGuarded(call: v1.Call, channel: CallSource, source: 'accept' | 'stage'): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
@@ -441,6 +445,8 @@ function buildRecordResponse(
   if (stored.record !== undefined) response.record = stored.record;
   else if (stored.header !== undefined) response.header = stored.header;
   if (stored.horizon !== undefined) response.fence = stored.horizon;
+  // These two are only for a prepare of a transaction's decision: the version of the replica's
+  // stage, and whether the replica has restarted, and so may have lost its stage.
   if (stored.staged !== undefined) response.version = stored.staged;
   if (stored.hasRestarted === true) response.restarted = true;
   return response;

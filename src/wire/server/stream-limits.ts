@@ -1,11 +1,11 @@
 // Makes unary calls wait in their client, where they cost the node nothing. A node builds a call's
 // objects before it can refuse the call, so only HTTP/2's limit on concurrent streams bounds them.
 //
-// The node's memory fits a certain number of calls. A new connection's limit is its *share*: an
-// equal part of that number among the connections that exist at the time. A limit may rise later,
-// but never falls, because Node.js would at once refuse the calls that are already on their way.
-// The n-th oldest connection therefore gets at most 1/n of the calls, with two exceptions: every
-// connection gets a minimum, and long-lived calls such as long polls raise the limit.
+// The node's memory fits a certain number of calls. A new connection's limit is its *share*: half
+// that number, divided by the connections that exist at the time. A limit may rise later, but never
+// falls, because Node.js would at once refuse the calls that are already on their way. The n-th
+// oldest connection therefore gets at most 1/n of the calls, with two exceptions: every connection
+// gets a minimum, and long-lived calls such as long polls raise the limit.
 
 import type { Http2Server, Http2Session } from 'node:http2';
 import { MAX_STREAMS } from '../connection/grpc-options.js';
@@ -45,6 +45,7 @@ export class StreamLimits {
 
   /** Manages the connections that this server accepts from now on. */
   manage(server: Http2Server): void {
+    // The share of a new connection, which `#sharing` does not list yet.
     const nextShare = () => this.#shareAmong(this.#sharing.size + 1);
     server.prependListener('connection', () =>
       server.updateSettings({ maxConcurrentStreams: nextShare() }),
@@ -55,6 +56,7 @@ export class StreamLimits {
   #add(session: Http2Session, limit: number): void {
     let shortCalls = 0;
     let longLivedCalls = 0;
+    // Whether the client has acknowledged its first limit.
     let isAcknowledged = false;
     const onShortClosed = () => shortCalls--;
     const onLongLivedClosed = () => longLivedCalls--;
@@ -70,9 +72,10 @@ export class StreamLimits {
         stream.on('close', onLongLivedClosed);
         if (CHANNEL_PATHS.has(path)) this.#sharing.delete(session);
       }
-      // Beyond its long-lived calls, a connection needs half a share for short calls. Until a
-      // client has acknowledged its first limit, it may exceed that limit. So there must be room
-      // for one more call before Node.js parses that call.
+      // The limit must be at least the current share, and leave room for short calls beyond the
+      // long-lived ones. That room is normally half a share. But a client may exceed its first
+      // limit until it has acknowledged it, and Node.js would refuse the extra calls. Until then,
+      // keep room for one more short call than are open.
       const share = this.#shareAmong(this.#sharing.size);
       const needed = Math.max(
         share,
@@ -88,8 +91,9 @@ export class StreamLimits {
 
   /**
    * Divides half of the capacity among the connections, and rounds down to a power of two. A share
-   * is at least `ASSUMED_STREAMS`, unless all shares together would then exceed three times the
-   * capacity, which could exhaust the memory of the node's container.
+   * is at least `ASSUMED_STREAMS`. If all shares together would then exceed three times the
+   * capacity, they could exhaust the memory of the node's container, so the minimum falls to
+   * `MIN_STREAMS`.
    */
   #shareAmong(connections: number): number {
     const minShare =

@@ -43,11 +43,14 @@ export function parseHolder(certificate: X509Certificate): CertificateHolder | u
   return { cluster, role, name, serial: certificate.serialNumber, ...parseValidity(certificate) };
 }
 
-/** X.509's "private key usage period". Its start is a certificate's `renewedAtMs`. */
+/** X.509's "private key usage period". Its start records a certificate's `renewedAtMs`. */
 export const KEY_PERIOD_OID = '2.5.29.16';
 /** The DER of that extension's value, up to its start time: SEQUENCE { [0] GeneralizedTime }. */
 const KEY_PERIOD_HEADER = '3011800f';
-/** The DER of the whole extension, up to the same place. Node.js parses no such extension. */
+/**
+ * The DER of the whole extension, up to the same place. Node.js does not parse this extension, so
+ * `parseValidity` searches the certificate for these bytes.
+ */
 const KEY_PERIOD_EXTENSION = Buffer.from(`0603551d100413${KEY_PERIOD_HEADER}`, 'hex');
 const GENERALIZED_TIME = /^(\d{4})(\d\d)(\d\d)(\d\d)(\d\d)(\d\d)Z$/;
 const GENERALIZED_TIME_BYTES = 15;
@@ -96,9 +99,11 @@ export function checkValidityPeriod(
   return `the certificate of ${holderName} ${what}, and it is ${formatCertificateTime(nowMs)} now`;
 }
 
-/** Formats a time as `2026-12-17T09:30:00Z`. Certificate times have a resolution of one second. */
+/** Formats a time as `2026-12-17T09:30:00Z`, without the milliseconds, which certificates lack. */
 export function formatCertificateTime(ms: number): string {
-  return Number.isNaN(ms) ? 'an unreadable time' : `${new Date(ms).toISOString().slice(0, -5)}Z`;
+  return Number.isNaN(ms)
+    ? 'an unreadable time'
+    : `${new Date(ms).toISOString().slice(0, -'.000Z'.length)}Z`;
 }
 
 /**

@@ -10,7 +10,7 @@ export const CONNECTION_LIMITS = {
   unauthenticatedPerAddress: 64,
   /** A connection that has not authenticated within this time is closed. */
   authenticateWithinMs: 5_000,
-  /** A TLS handshake takes about 1 ms of CPU. */
+  /** The rate limit on new TLS handshakes, each of which takes about 1 ms of CPU. */
   handshakesPerSecond: 100,
   /**
    * The maximum number of authenticated client connections. One client name may have half of them.

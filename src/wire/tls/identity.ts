@@ -99,6 +99,7 @@ export function parseIdentity(text: string): Identity {
   const authorities = certificates
     .filter(({ ca }) => ca)
     .sort((a, b) => parseValidity(b).notAfterMs - parseValidity(a).notAfterMs);
+  // A root CA is one that has signed its own certificate.
   const roots = authorities.filter((each) => isSignedBy(each, each));
   const issuers = buildIssuerChain(certificate, authorities, roots);
   const tlsOptions = (): SecureContextOptions => ({
@@ -132,7 +133,8 @@ export function findIdentityProblem(
   { holder, certificate, issuers }: Identity,
   nowMs: number,
 ): string | undefined {
-  // `keyUsage` lists the extended key usages. A certificate that states none may be used for anything.
+  // `keyUsage` lists the extended key usages. A certificate that states none may be used for
+  // anything.
   const usages = (certificate.keyUsage as string[] | undefined) ?? SERVER_AND_CLIENT_AUTH;
   if (holder.role === NODE_ROLE && !SERVER_AND_CLIENT_AUTH.every((id) => usages.includes(id))) {
     return 'the certificate of a node must allow both server and client authentication';

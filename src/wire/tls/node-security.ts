@@ -195,6 +195,7 @@ export class NodeSecurity {
     };
     for (const each of [holder, ...this.connections.holders()])
       addIfEarliest(each.role, each.name, each);
+    // All CAs share one entry, with the role and name `ca`.
     for (const issuer of issuers) addIfEarliest('ca', 'ca', parseValidity(issuer));
     return [...earliest.values()]
       .sort((a, b) => Number(b.soon) - Number(a.soon) || a.endsAtMs - b.endsAtMs)
