@@ -40,8 +40,8 @@ try {
     (await import('./process/tune-v8.js')).tuneV8();
     // Later imports can use up all file handles, so the code that reports errors is loaded first.
     await import('./output/failure.js');
-    // Node.js opens imported files concurrently. Loading the largest family of commands on its own
-    // lowers the number of file handles that a start needs.
+    // Node.js opens imported files concurrently. Loading `kvctl cluster`, the largest group of
+    // commands, on its own lowers the number of file handles that a start needs.
     await import('./commands/cluster/cluster.js');
     await import('./command-line.js');
   } else {
@@ -62,6 +62,7 @@ try {
  * signals (`SigCgt`), which then has SIGINT but no longer SIGTERM.
  */
 function hasMissedSigterm(): boolean {
+  // Signal N is bit N - 1 of the mask. SIGINT is 2, and SIGTERM is 15.
   const [sigint, sigterm] = [1 << 1, 1 << 14];
   try {
     const status = process.getBuiltinModule('node:fs').readFileSync('/proc/self/status', 'latin1');

@@ -17,6 +17,7 @@ export async function runCommand(argv: readonly string[]): Promise<void> {
   const program = createProgram();
   try {
     refuseInvalidUtf8(argv);
+    // For `lock` and `elect`, this inserts `--` before the child command.
     const args = insertCommandSeparator(program, argv.slice(2));
     await program.parseAsync(args, { from: 'user' });
   } catch (error) {
@@ -44,6 +45,7 @@ function handleCommanderError(
   if (code === 'commander.help') return EXIT.usage;
   const problem = message.replace(/^error: /, '').replaceAll('\n', ' ');
   const unknownCommand = /^unknown command '([^']*)'/.exec(problem);
+  // The kvctl command for a name from another store, such as `put` for `set`.
   const equivalent =
     unknownCommand === null ? undefined : findEquivalentCommand(unknownCommand[1] ?? '');
   // The equivalent of a subcommand must belong to the same command: `queue list` is not `scan`.

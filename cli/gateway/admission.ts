@@ -1,4 +1,8 @@
 // Admission control: the limits on what a gateway has in flight, and how its identities share them.
+//
+// An identity is a certificate with which the gateway acts for some of its HTTP clients. A *long
+// request* is a watch, or a wait for a lock or a job. A *blocked stream* is a watch whose client
+// does not read fast enough.
 
 import type { ServerResponse } from 'node:http';
 
@@ -37,6 +41,7 @@ export class AdmissionControl {
   readonly #blockedStreams = new Map<ServerResponse, Usage>();
   #onIdle: (() => void) | undefined;
 
+  /** `countIdentities` returns how many identities share the limits. */
   constructor(private readonly countIdentities: () => number) {}
 
   get inFlight(): number {

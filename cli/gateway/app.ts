@@ -43,6 +43,7 @@ const ROUTES: readonly Route[] = [
 
 export function createApp(context: GatewayContext): Hono<Env> {
   const app = new Hono<Env>({
+    // Routes by the path as the client sent it, because Hono's parser would alter some keys.
     getPath: (_, options) => getRawPath((options as { env: HttpBindings }).env.incoming),
   });
   // `routes` are the methods of the requested path. There are none if the path is unknown.
@@ -55,6 +56,7 @@ export function createApp(context: GatewayContext): Hono<Env> {
         if (!takesAnyHost) rejectOtherHosts(incoming, context.flags);
         rejectOtherOrigins(incoming, context.flags);
         const route = (call.route = selectRoute(routes, call));
+        // Only a public route, which needs no identity, has `answer`.
         return await ('answer' in route
           ? servePublicly(route, call)
           : serveWithIdentity(route, call));
@@ -67,6 +69,7 @@ export function createApp(context: GatewayContext): Hono<Env> {
   };
   for (const path of new Set(ROUTES.map((route) => route.path))) {
     const routes = ROUTES.filter((route) => route.path === path);
+    // Converts `{name}` to Hono's pattern for the rest of the path, including slashes.
     app.all(path.replace(/\{\w+\}/, ':rest{.+}'), createHandler(routes));
   }
   return app.notFound(createHandler([]));
@@ -88,7 +91,7 @@ function selectRoute(routes: readonly Route[], { incoming, headers }: HttpCall):
  */
 async function servePublicly(route: PublicRoute, call: HttpCall): Promise<Response> {
   parseParameters(route, call.incoming);
-  if (call.hasBody) await call.readBody(0);
+  if (call.hasBody) await call.readBody(/* maxBytes */ 0);
   return respond(call, JSON_TYPE, route.answer(call.context));
 }
 
@@ -98,15 +101,19 @@ async function serveWithIdentity(route: HttpRoute, call: HttpCall): Promise<Resp
   // effect. The flag makes the error say so.
   call.hasIdempotencyKey =
     'idempotency-key' in call.incoming.headers && 'idempotency-key' in route.parameters;
+  // Authenticates the request, and counts it toward the gateway's limits.
   call.admit(route.keepsLease);
   const parameters = parseParameters(route, call.incoming);
   // This rejects a body that the route would ignore.
-  if (route.body === undefined && call.hasBody) await call.readBody(0);
+  if (route.body === undefined && call.hasBody) await call.readBody(/* maxBytes */ 0);
   const { client, traceparent } = call;
-  // Fail at once. The SDK would keep trying to connect until the timeout.
+  // If the nodes reject the identity, fail at once. The SDK would keep trying to connect until the
+  // timeout.
   if (client.rejection && !client.isConnected) throw client.rejection;
-  // From here on, the handler decides whether it honors the key.
+  // From here on, the handler decides whether it honors the Idempotency-Key, and sets the flag
+  // again if so.
   call.hasIdempotencyKey = false;
+  // A traced request gets a `Kv` that passes its trace context on to the nodes.
   const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
   const result = await route.handle(kv, parameters, call);
   if (call.outgoing.headersSent) return RESPONSE_ALREADY_SENT;
@@ -115,13 +122,15 @@ async function serveWithIdentity(route: HttpRoute, call: HttpCall): Promise<Resp
     type === JSON_TYPE && result !== undefined
       ? `${JSON.stringify(result)}\n`
       : (result as Uint8Array | undefined);
-  // A write must not be rejected after it has taken effect, so its response is only counted.
+  // `reserve` throws if too many bytes are buffered. A write must not be rejected after it has
+  // taken effect, so its response is only counted, by `hold` in `completeHeaders`.
   if (route.method === 'GET' && body !== undefined) call.reserve(Buffer.byteLength(body));
   return respond(call, type, body);
 }
 
 function respondWithProblem(call: HttpCall, error: unknown): Response {
   const { incoming, outgoing, headers } = call;
+  // Converts the error to problem details (RFC 9457), and logs it if it concerns an operator.
   const problem = call.report(error);
   call.status = problem.status;
   // Some clients repeat any request whose response has `Retry-After`, so that must be safe.

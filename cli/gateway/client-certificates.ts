@@ -40,6 +40,7 @@ export class ClientCertificates {
   /** Sets the trusted CAs. The next {@link closeInvalid} applies them to open connections. */
   setCas(cas: readonly X509Certificate[]): void {
     if (cas === this.#cas) return;
+    // A renewed CA has the same key, so it does not count as removed.
     const keepsAll = this.#cas.every((old) => cas.some((ca) => haveSameKey(ca, old)));
     // A TLS handshake in progress uses the old CAs, and could accept a client of a removed CA.
     if (!keepsAll) this.connections.closeHandshakes();

@@ -1,5 +1,9 @@
 // The identities that a gateway acts as. Each has its own connection to the cluster, so the nodes
 // enforce its rights as they do for any application.
+//
+// With `--tokens`, an HTTP client sends a bearer token, which selects an identity (a certificate
+// and its key). The folder has a token file for each identity, which lists the hashes of its
+// tokens. Without `--tokens`, all HTTP clients share the gateway's own identity.
 
 import { readdirSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
@@ -58,6 +62,8 @@ export class IdentityClient {
   ) {
     this.#holder = source?.identity.holder;
     this.name = this.#holder?.name ?? 'anonymous';
+    // `isIndependent` tells the SDK that calls come from separate callers, and need not keep their
+    // order.
     this.kv = viewOf(kv).withCodec(POOLED_BYTES).withPlan({ isIndependent: true }).toKv();
   }
 
@@ -192,6 +198,7 @@ class TokenClients implements Clients {
     throw this.#explainRefusal(hash);
   }
 
+  /** Returns the error for a token that has no credential, or whose credential has just ended. */
   #explainRefusal(hash: string): HttpError {
     const owner = this.#owners.get(hash);
     if (owner instanceof IdentityClient)
@@ -218,6 +225,7 @@ class TokenClients implements Clients {
       problems.add(messageOf(error));
     }
     for (const name of names) this.#loadFile(name, problems);
+    // A folder that cannot be listed counts as at least one unreadable file.
     if (!isListed) this.unreadableFiles ||= 1;
     if (this.#files.size === 0 && this.unreadableFiles === 0)
       problems.add(`no identity in ${this.folder} has a token; see \`kvctl token add\``);
@@ -238,6 +246,8 @@ class TokenClients implements Clients {
   /** Reloads one token file and its identity, and logs any change. */
   #loadFile(name: string, problems: Set<string>): void {
     const path = join(this.folder, name);
+    // `known` and `previous` are from the last refresh. `current` has the file's tokens now, and is
+    // undefined if the file cannot be read.
     const known = this.#files.get(name);
     const previous = known?.owner instanceof IdentityClient ? known.owner : undefined;
     const current = readTokens(path, problems);
@@ -279,6 +289,8 @@ class TokenClients implements Clients {
     current: IdentityClient | undefined,
     problems: Set<string>,
   ): IdentityClient | HttpError {
+    // The identity file that `current` was loaded from, unless the path has changed. If it cannot
+    // be reloaded, `refresh` sets its `problem`, and keeps the previous contents.
     const known = current?.source?.pathOrPem === resolve(path) ? current.source : undefined;
     known?.refresh();
     try {

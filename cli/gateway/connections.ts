@@ -47,9 +47,11 @@ export class Connections {
 
   /**
    * Tracks an established connection. Beyond the limit, closes the oldest idle connection of the
-   * identity that has the most idle connections.
+   * identity that has the most idle connections. Connections without an identity count as one
+   * group.
    */
   add(socket: Socket): void {
+    // A TLS connection gets here when its handshake has ended.
     if (this.#handshakes.size > 0) this.#handshakes.delete(addressOf(socket));
     this.#open.set(socket, { identity: undefined, admitted: 0 });
     socket.once('close', () => this.#open.delete(socket));

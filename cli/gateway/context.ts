@@ -12,14 +12,18 @@ import type { WritePhases } from './write-phases.js';
 /** What all requests of one gateway share. */
 export interface GatewayContext {
   readonly flags: GatewayFlags;
+  /** The connections to the cluster, one for each identity that the gateway acts as. */
   readonly clients: Clients;
+  /** The connections of HTTP clients. `certificates` tracks their TLS certificates. */
   readonly connections: Connections;
   readonly certificates: ClientCertificates;
   /** Undefined for plain HTTP. */
   readonly https: HttpsFiles | undefined;
+  /** Limits the requests and bytes in flight. */
   readonly admission: AdmissionControl;
   readonly log: GatewayLog;
   readonly metrics: RouteMetrics;
+  /** Keeps a key's plain writes from overlapping with its LINEARIZABLE writes. */
   readonly writePhases: WritePhases;
   /** Fires at SIGTERM. The gateway still serves, but asks its clients to go elsewhere. */
   readonly stopping: AbortSignal;
@@ -39,9 +43,10 @@ export function findUnreadyReason(context: GatewayContext): string | undefined {
 }
 
 /**
- * Describes the files that the gateway cannot use, or returns undefined if there are none. Such a
- * file does not make the gateway unready, because one client's token file could then take all
- * gateways out of service. The text names no path, because anyone may call the health checks.
+ * Describes the files that the gateway cannot use, or returns undefined if there are none. These
+ * are token files, and the gateway's HTTPS certificate and key. The gateway stays ready despite
+ * them, or one client's token file could take all gateways out of service. The text names no path,
+ * because anyone may call the health checks.
  */
 export function findDegradedReason({ clients, https }: GatewayContext): string | undefined {
   const certificateReason = https?.isCertificateOutdated

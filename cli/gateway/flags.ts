@@ -4,6 +4,7 @@ export interface GatewayFlags {
   readonly host: string;
   /** Further names that the Host header may have, in lowercase. */
   readonly allowHost: readonly string[];
+  /** The folder with the identities and their token files. */
   readonly tokens?: string;
   readonly tlsCert?: string;
   readonly tlsKey?: string;
@@ -11,7 +12,9 @@ export interface GatewayFlags {
   readonly behindTlsProxy?: true;
   readonly metricsPort?: { readonly host: string; readonly port: number };
   readonly idleTimeout: number;
+  /** How long the result of a request with an Idempotency-Key is kept. */
   readonly idempotencyTtl: number;
+  /** How long the gateway keeps accepting connections after SIGTERM. */
   readonly stopDelay: number;
 }
 

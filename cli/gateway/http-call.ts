@@ -1,6 +1,7 @@
 // One HTTP request and its response: who sent the request, how much of the gateway's limits it
 // holds, and how it ended. `app.ts` calls `admit`, then the route's handler, and finally `finish`.
-// A *long request* is a watch, or a wait for a lock or a job.
+// A *long request* is a watch, or a wait for a lock or a job. An *identity* is a certificate with
+// which the gateway acts for the request, chosen by the request's token.
 
 import { once } from 'node:events';
 import type { IncomingMessage, ServerResponse } from 'node:http';
@@ -97,10 +98,12 @@ export class HttpCall {
     removed.signal.throwIfAborted();
     if (!admission.hasRoom(client.usage, 'longRequests', 1))
       throw overloadedError(`${MAX_LONG_REQUESTS} watches and waits`);
+    // The request stops counting as an ordinary one, which `admit` had made it.
     admission.add(client.usage, (this.#limitName = 'longRequests'), 1);
     admission.add(client.usage, 'requests', -1);
     const controller = new AbortController();
     if (draining.aborted || this.outgoing.closed) return AbortSignal.abort();
+    // The gateway's shutdown, the removal of the token, and the nodes' rejection of the identity.
     const causes = [draining, removed.signal, client.nextRejection.signal];
     for (const cause of causes) linkToSignal(cause, controller);
     this.outgoing.once('close', () => {
@@ -158,6 +161,7 @@ export class HttpCall {
 
   /** Converts the error to problem details, and logs it if it concerns an operator. */
   report(error: unknown): ProblemDetails {
+    // If the nodes reject a token's identity, its client gets a 401 instead of the SDK's error.
     const tokenError = this.context.flags.tokens === undefined ? undefined : toTokenError(error);
     const problem = toProblem(tokenError ?? error, this.hasIdempotencyKey);
     const { status, code, detail, outcome } = problem;

@@ -37,8 +37,10 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
   const options: ServerOptions = {
     maxHeaderSize: MAX_HEADER_BYTES,
     requestTimeout: RECEIVE_TIMEOUT_MS,
+    // How often Node.js enforces `requestTimeout`, in milliseconds.
     connectionsCheckingInterval: 1_000,
     keepAliveTimeout: flags.idleTimeout,
+    // The application checks the Host header itself, and exempts health checks.
     requireHostHeader: false,
   };
   const server: Server = tls
@@ -53,6 +55,7 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
   const handle = getRequestListener(createApp(context).fetch, { autoCleanupIncoming: false });
   server.on(
     'request',
+    // `preserveRawTarget` hides the URL from Hono's parser, which would alter some keys.
     serializePipelined((incoming, outgoing) => void handle(preserveRawTarget(incoming), outgoing)),
   );
   server.on(tls ? 'secureConnection' : 'connection', (socket: Socket) => {
@@ -65,6 +68,7 @@ export function createHttpServer(context: GatewayContext, tls: TlsOptions | unde
     logFailedHandshake(log, error, socket),
   );
   server.on('error', ({ code, message }: NodeJS.ErrnoException) => {
+    // `listen` reports the errors of startup.
     if (!server.listening) return;
     log.writeCombined('warn', 'gateway.refused', `cannot accept a connection: ${message}`, {
       code,

@@ -45,8 +45,9 @@ export class HttpsFiles {
   }
 
   /**
-   * Returns undefined for plain HTTP. Throws if the files cannot be used. `identity` is the one
-   * that all clients share, if there is one.
+   * Returns undefined for plain HTTP. Throws if the files cannot be used. `identity` is the
+   * gateway's own certificate for the cluster, if it has one. The cluster's CA is refused as
+   * `--client-ca`.
    */
   static load(
     { tlsCert, tlsKey, clientCa }: GatewayFlags,

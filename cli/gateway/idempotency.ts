@@ -21,7 +21,7 @@ export type FailedCommit = CommitResult<Uint8Array> & { committed: false };
 
 /** The value of a marker. It has either a result, or the failure of a condition. */
 interface MarkerRecord {
-  /** A hash of the request, to tell a repeat from another request with the same key. */
+  /** A hash of the request, to tell a repeat from another request with the same Idempotency-Key. */
   readonly request: string;
   readonly result?: unknown;
   readonly failure?: { readonly message: string; readonly fields: Partial<ProblemDetails> };
@@ -58,6 +58,7 @@ export class Marker {
     private readonly call: HttpCall,
     /** The Idempotency-Key. */
     readonly id: string,
+    /** The hash of the request. */
     private readonly request: string,
   ) {
     this.#prefix = `idempotency/${call.client.name}/`;
@@ -79,9 +80,11 @@ export class Marker {
   ): Promise<{ result: R; version: Version }> {
     const { ttlMs } = this;
     const encode = () => this.#encode({ result: getResult() });
+    // Adds the marker as a key that must be absent. `encode` runs whenever the commit is sent.
     (transaction as TransactionBuilder<Uint8Array>).createOnCommit(this.#key, encode, ttlMs);
     const outcome = await this.#explainErrors(transaction.commit());
     if (outcome.committed) return { result: getResult(), version: outcome.version };
+    // `keyText` is the key whose condition failed. If that is the marker, this request is a repeat.
     let found = outcome.keyText === this.#key ? outcome.found : undefined;
     if (found === undefined) {
       // The failure is stored too. Otherwise a delayed copy of the request could still succeed.
@@ -91,6 +94,7 @@ export class Marker {
         this.kv.cas(this.#key, { expect: 'absent', ttlMs }, record),
       );
       if (stored.swapped) throw error;
+      // Another copy of the request has stored its marker in the meantime.
       found = stored.found as Entry<Uint8Array>;
     }
     return { result: this.#replay(found.value) as R, version: found.version };
@@ -121,6 +125,7 @@ export class Marker {
     const entry = await this.kv
       .getEntry(this.#key, { consistency: 'LINEARIZABLE' })
       .catch((error: unknown) => {
+        // The commit has taken effect, so this error must have the outcome `unknown`.
         throw toPartialFailure(error, '');
       });
     return entry?.expiresAtMs;
@@ -157,6 +162,7 @@ export class Marker {
         const advice = `An Idempotency-Key also needs the prefix ${this.#prefix}. Only if the role lacks it, run: ${grant}`;
         throw new KvError(code, message, { advice, cause });
       }
+      // These two fields name a transaction's limits on its keys and on the size of its values.
       if (field !== 'keys' && field !== 'values') throw cause;
       throw new KvError(code, `${message}, including the key that stores the Idempotency-Key`);
     });

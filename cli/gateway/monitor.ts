@@ -1,4 +1,6 @@
 // Logs changes of the gateway's connections to the nodes, and builds the gateway's metrics.
+//
+// The gateway has one SDK client (`IdentityClient`) for each identity that it acts as.
 
 import { viewOf } from '../../src/client/internal.js';
 import { KvError } from '../../src/core/errors.js';
@@ -31,7 +33,10 @@ export class LinkMonitor {
     }
   }
 
-  /** Updates `client.rejection`. A new rejection ends the watches and waits of the tokens. */
+  /**
+   * Updates `client.rejection`. With `--tokens`, a new rejection also ends the identity's watches
+   * and waits for locks or jobs, by aborting `client.nextRejection`.
+   */
   #checkIdentity(client: IdentityClient): void {
     const { flags, log } = this.context;
     const { name: identity, kv, isConnected } = client;

@@ -25,6 +25,7 @@ const CONVERSION: ConversionConfig = {
   target: 'openapi-3.0',
   typeMode: 'input',
   overrideRef: ({ referenceId }) => `#/components/schemas/${referenceId}`,
+  // Copies a Valibot schema's metadata, such as a parameter's type, into its JSON schema.
   overrideAction: ({ valibotAction, jsonSchema }) =>
     'metadata' in valibotAction
       ? { ...jsonSchema, ...(valibotAction.metadata as object) }
@@ -51,6 +52,7 @@ const CHALLENGE_HEADER = {
   },
 };
 
+/** `dataRoutes` act with the rights of a token, and `publicRoutes` need none. */
 export function describeApi(
   dataRoutes: readonly RouteDescription[],
   publicRoutes: readonly RouteDescription[],
@@ -75,6 +77,7 @@ export function describeApi(
       license: { name: 'Apache-2.0', url: 'https://www.apache.org/licenses/LICENSE-2.0' },
     },
     servers: [{ url: '/' }],
+    // The empty alternative makes the token optional.
     security: [{ token: [] }, {}],
     paths,
     components: {
@@ -114,6 +117,7 @@ function describeOperation(route: RouteDescription, commonStatuses: object): obj
   };
   return {
     operationId: id,
+    // Only the first sentence.
     summary: summary.replace(/(?<=\.) .*/, ''),
     description: summary,
     parameters: Object.entries(parameters).map(([name, schema]) => ({

@@ -1,4 +1,7 @@
 // Converts errors to problem details (RFC 9457).
+//
+// Beyond the RFC's fields, each has a `code`, `advice`, and an `outcome`: `none` if the request had
+// no effect, or `unknown` if it may have had one.
 
 import { STATUS_CODES } from 'node:http';
 import { KvError, type ErrorCode, type Outcome } from '../../src/core/errors.js';
@@ -87,7 +90,8 @@ export class HttpError extends Error {
 
 /**
  * If `error` says that the nodes reject a token's identity, returns the 401 error for the token's
- * client. Otherwise returns undefined, also if it is the gateway that does not trust the nodes.
+ * client. Otherwise returns undefined, as it does if UNAUTHENTICATED means that the gateway does
+ * not trust a node's certificate.
  */
 export function toTokenError(error: unknown): HttpError | undefined {
   if (!(error instanceof KvError) || error.code !== 'UNAUTHENTICATED') return undefined;

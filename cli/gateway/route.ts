@@ -30,7 +30,7 @@ interface RouteDeclaration<Parameters extends v.ObjectEntries, Result extends Co
   readonly responseHeaders?: Readonly<Record<string, string>>;
   /** The descriptions of the statuses that are particular to this route. */
   readonly statuses?: Readonly<Record<number, string>>;
-  /** Whether the route renews or ends a lease, and so has a limit of its own. */
+  /** Whether the route renews or ends a lease, and so has its own limit on requests in flight. */
   readonly keepsLease?: true;
 }
 
@@ -137,6 +137,7 @@ export function validate<T>(
   if (result.success) return result.output;
   const [issue] = result.issues;
   const name = `${namePrefix}${v.getDotPath(issue) ?? ''}`;
+  // This is how Valibot reports a field that the schema does not have.
   if (issue.expected === 'never') throw invalidArgument(name, 'is not supported by this request');
   throw invalidArgument(name, issue.input === undefined ? 'is required' : issue.message);
 }

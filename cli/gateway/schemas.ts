@@ -42,7 +42,8 @@ export function integer(minimum: number, maximum: number): v.GenericSchema<strin
 
 /** A duration such as `30s`, converted to milliseconds. */
 export function duration(minMs: number, maxMs: number): v.GenericSchema<string, number> {
-  const max = maxMs < 86_400_000 ? `${maxMs / 1_000}s` : `${maxMs / 86_400_000}d`;
+  const dayMs = 86_400_000;
+  const max = maxMs < dayMs ? `${maxMs / 1_000}s` : `${maxMs / dayMs}d`;
   return parameter(`a duration with a unit, such as 30s, from ${minMs}ms to ${max}`, (input) =>
     keepInRange(input === '0' ? 0 : (parseDurationMs(input) ?? NaN), minMs, maxMs),
   );
@@ -73,7 +74,9 @@ export const IDEMPOTENCY_KEY = v.optional(
 );
 /** The name of a lock, queue or stream, and the namespace in which SDK clients use it. */
 export const NAME_PARAMETERS = { name: TEXT, namespace: v.optional(TEXT) };
+/** The number of items in a page. Like any parameter, the default is given as text. */
 export const PAGE_LIMIT = v.optional(integer(1, 1_000), '100');
+/** The position of an event in a stream. */
 export const POSITION = integer(0, Number.MAX_SAFE_INTEGER);
 export const TTL = duration(1, MAX_TTL_MS);
 export const CONSISTENCY = consistency(CONSISTENCY_LEVELS);
@@ -103,6 +106,7 @@ const ENTRY_FIELDS = {
   expiresAt: OPTIONAL_STRING,
 };
 export const ENTRY = v.object({ ...ENTRY_FIELDS, value: v.optional(JSON_BYTES) });
+/** The result of a write. `shadowedBy` is a newer version, because of which it has no effect. */
 export const WRITTEN = v.object({
   ...ENTRY_FIELDS,
   shadowedBy: OPTIONAL_STRING,
@@ -150,7 +154,7 @@ export const OPERATION = v.strictObject(
   'must be an object',
 );
 
-/** The data of a watch's event, other than `problem`. */
+/** The data of a watch's event, unless it reports an error. `at` is the time of `resolved`. */
 const WATCH_EVENT = v.object({
   type: v.picklist(['put', 'delete', 'reset', 'resolved']),
   ...v.partial(ENTRY).entries,
@@ -162,6 +166,7 @@ export const PROBLEM = v.object({
   status: JSON_INTEGER,
   code: v.string(),
   detail: v.string(),
+  /** `none` if the request had no effect, or `unknown` if it may have had one. */
   outcome: v.picklist(['none', 'unknown']),
   retryable: v.boolean(),
   advice: v.string(),

@@ -8,6 +8,7 @@ import { getRawHost } from './route.js';
 
 const LOOPBACK_HOSTS = ['127.0.0.1', '::1', 'localhost'];
 const LOOPBACK_HOST_HEADERS = ['127.0.0.1', 'localhost', '[::1]'];
+const MAX_HOST_NAME_LENGTH = 255;
 const TLS_FLAGS = '--tls-cert, --tls-key and --client-ca';
 
 /** Throws unless the flags keep unauthenticated strangers out, and tokens off the open network. */
@@ -47,7 +48,7 @@ export function rejectOtherHosts(incoming: IncomingMessage, flags: GatewayFlags)
   const accepted = [...LOOPBACK_HOST_HEADERS, ...allowHost].join(', ');
   throw new HttpError(
     'OTHER_SITE',
-    `Host: must be one of ${accepted}, not "${name.slice(0, 255)}"`,
+    `Host: must be one of ${accepted}, not "${name.slice(0, MAX_HOST_NAME_LENGTH)}"`,
     {
       advice:
         "Start the gateway with --allow-host NAME for each name that your clients use. A proxy must pass their Host header on, as with nginx's `proxy_set_header Host $http_host`.",

@@ -1,4 +1,4 @@
-// Starts a gateway, keeps it up to date with its files, and stops it gracefully.
+// Starts a gateway, reloads its token and certificate files, and stops it gracefully.
 
 import { once } from 'node:events';
 import type { Server } from 'node:http';
@@ -84,7 +84,9 @@ export async function serveGateway(settings: Settings, flags: GatewayFlags): Pro
     if (!interrupt.signal.aborted) await once(interrupt.signal, 'abort');
     const inFlight = formatItems(context.admission.inFlight, 'request');
     log.write('info', 'gateway.stopping', `Stopping, with ${inFlight} in flight.`);
+    // The readiness check fails from now on. The delay lets load balancers notice that.
     await sleep(flags.stopDelay);
+    // Ends all watches and waits.
     draining.abort();
     await drain(server, context, settings.timeoutMs);
   } finally {
@@ -115,7 +117,7 @@ async function startMetricsServer(context: GatewayContext): Promise<MetricsServe
 async function drain(server: Server, context: GatewayContext, timeoutMs: number): Promise<void> {
   const { admission, log } = context;
   await stopAccepting(server);
-  // Renewing or releasing a lock takes two requests to the cluster.
+  // Renewing or releasing a lock takes two requests to the cluster, hence twice the timeout.
   await Promise.race([admission.waitUntilIdle(), sleep(2 * timeoutMs, undefined, { ref: false })]);
   if (admission.inFlight === 0) return;
   const message = `${formatItems(admission.inFlight, 'request')} did not finish in time. A write among them may have taken effect.`;

@@ -1,4 +1,5 @@
-// The file that lists the tokens of one identity: `NAME.tokens`, beside `NAME.pem` or the folder
+// The file that lists the bearer tokens with which HTTP clients act as one identity. It is
+// `NAME.tokens`, beside the identity's certificate and key, which are in `NAME.pem` or the folder
 // `NAME`. Each line has a token's SHA-256 hash and its time of creation. A token is random, so its
 // hash needs neither a salt nor a slow function.
 

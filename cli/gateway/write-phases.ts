@@ -15,7 +15,10 @@ import type { CancelTimer, Timers } from '../../src/io/ports/timers.js';
 
 /** Writes of one key and one kind, which run together. */
 class Phase {
-  /** The number of writes that have not ended, without those that cannot reach their replicas. */
+  /**
+   * The number of writes that have not ended, including those that wait to start. A write that
+   * cannot reach its replicas stops counting, so that it holds up no other phase.
+   */
   unfinished = 0;
   /** The callbacks that start the phase's writes. Undefined once the phase has started. */
   waiters: (() => void)[] | undefined;
@@ -65,6 +68,7 @@ export class WritePhases {
     let running = this.#running.get(name);
     if (running === undefined) this.#running.set(name, (running = new Phase(isLinearizable)));
     // The running phase takes no more writes once another phase waits, so neither kind can starve.
+    // So a write joins the first waiting phase if there is one, or else the phase after that.
     const first = running.next ?? running;
     if (first.isLinearizable === isLinearizable) return first;
     if (first.next === undefined) {
@@ -77,7 +81,8 @@ export class WritePhases {
 
   /**
    * Ends a running phase after a timeout, now that another phase waits for it. A write may be slow
-   * for a reason that other writes do not share, such as its role's rate limit.
+   * for a reason that other writes do not share, such as its role's rate limit. No healthy call
+   * takes as long as `LONG_SILENCE_MS`.
    */
   #startTimeout(name: string, phase: Phase): void {
     phase.cancelTimeout ??= this.timers.after(LONG_SILENCE_MS, () => this.#end(name, phase));

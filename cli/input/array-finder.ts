@@ -48,7 +48,10 @@ export class ArrayFinder {
    */
   #hasFound = false;
 
-  /** `path` is the array's name, with dots between nested names. `fail` reports a syntax error. */
+  /**
+   * `path` is the array's name, with dots between nested names. If it is undefined, the scan only
+   * collects `otherArrays`. `fail` reports a syntax error.
+   */
   constructor(
     private readonly path: string | undefined,
     private readonly fail: (problem: string, advice?: string) => never,
@@ -108,6 +111,7 @@ export class ArrayFinder {
     } else if ((expecting === 'name' || expecting === 'value') && character === '"') {
       this.#isInString = true;
     } else if (expecting === 'value' && character === '{') {
+      // An object can be a container's first token only in an array.
       if (wasEmpty && container.path !== undefined && this.otherArrays.size < MAX_LISTED_ARRAYS)
         this.otherArrays.add(container.path);
       this.#open('}', this.#pathOfMember(container));

@@ -6,7 +6,8 @@ import { UnreadableInputError } from './unreadable-input-error.js';
 
 /**
  * Builds the header from the given names and the file's first row, which is line `line`. Throws
- * unless exactly one separator fits that row, or if the row is itself a header.
+ * unless exactly one separator fits that row, or if the row is itself a header. `padRows`
+ * (`--pad-rows`) allows rows to omit their last cells.
  */
 export function buildGivenHeader(
   columns: readonly string[],
@@ -15,8 +16,8 @@ export function buildGivenHeader(
   text: string,
 ): CsvHeader {
   const separator = givenSeparator ?? findSeparator(columns.length, padRows === true, line, text);
-  const row = new CsvCells(separator, true);
-  row.add(text, '');
+  const row = new CsvCells(separator, /* isPadded */ true);
+  row.add(text, /* lineBreak */ '');
   if (columns.every((name, index) => normalizeName(name) === normalizeName(row.cells[index] ?? '')))
     throw new UnreadableInputError(
       `line ${line} is a header, with the same names as --columns`,
@@ -63,10 +64,11 @@ function splitLine(
   text: string,
   columnCount: number,
 ): { readonly separator: string; readonly cellCount: number; readonly isOpen: boolean } {
-  const row = new CsvCells(separator, false);
-  const state = row.add(text, '');
+  const row = new CsvCells(separator, /* isPadded */ false);
+  const state = row.add(text, /* lineBreak */ '');
   const { cells } = row;
   while (cells.length > columnCount && cells.at(-1) === '') cells.pop();
+  // An unfinished last cell is not in `cells`.
   const cellCount = state === 'ended' ? cells.length : cells.length + 1;
   return { separator, cellCount, isOpen: state === 'open' };
 }

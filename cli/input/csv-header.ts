@@ -73,12 +73,12 @@ export class CsvHeaderSearch {
       return undefined;
     }
     const rowText = this.#pendingText + text;
-    // Try each separator. Cells are trimmed (`true`), and the whole row is parsed again from its
+    // Try each separator. Cells are trimmed, and the whole row is parsed again from its
     // start.
     let hasOpenQuote = false;
     for (const separator of this.#separators) {
-      const row = new CsvCells(separator, true);
-      const state = row.add(rowText, '');
+      const row = new CsvCells(separator, /* isPadded */ true);
+      const state = row.add(rowText, /* lineBreak */ '');
       if (state === 'open') hasOpenQuote = true;
       if (state !== 'ended') continue;
       const header = this.#tryBuildHeader(lineNumber, rowText, row, separator);

@@ -41,6 +41,8 @@ export class CsvRows implements LineRecordParser {
    */
   parseLine({ number, text, lineBreak }: TextLine): LineParseResult {
     const { columns } = this.options;
+    // With `--columns`, the file has no header. Its first row reveals the separator, and is then
+    // parsed as data below.
     if (this.#header === undefined && columns !== undefined) {
       const declaredSeparator = parseDeclaredSeparator(number, text);
       this.#separator ??= declaredSeparator;
@@ -97,7 +99,10 @@ export class CsvRows implements LineRecordParser {
     return { problem: `is not CSV: ${count}, where ${source} has ${length}${rejectionDetail}` };
   }
 
-  /** Returns the end of the message that rejects a short row, or undefined if it is accepted. */
+  /**
+   * Returns the end of the message that rejects a short row, or undefined if it is accepted. An
+   * empty `lineBreak` means that the input ends in this row.
+   */
   #explainShortRow(lineBreak: string): string | undefined {
     if (this.#hasBrokenQuote)
       return '; it may be a part of the unclosed quoted cell above, so correct that first';

@@ -164,10 +164,15 @@ export class RecordAssembler {
     if (this.#pendingLines.length > 0) this.#pendingLines = [];
   }
 
+  /**
+   * A parser with `skipLine` (JSON) then skips to the record's end. With any other (CSV), the
+   * record's later lines are parsed again.
+   */
   #rejectAsTooLong(records: InputRecord[]): void {
     const problem = `does not end within ${this.maxBytes} bytes`;
     if (this.parser.skipLine === undefined)
       return this.#rejectFirstLine(`${this.parser.discardPending()}; it ${problem}`, records);
+    // Removes all pending lines but the first, so that they are not parsed again.
     this.#lastSkipped = this.#pendingLines.splice(1).at(-1);
     this.#rejectFirstLine(`begins a value that ${problem}`, records);
   }

@@ -81,6 +81,7 @@ export async function openRecordSource(
   if (options.format === undefined && !hasCsvOption) rejectForeignExport(start);
   const format = options.format ?? (hasCsvOption ? 'csv' : detectFormat(input.path, start));
   if (format !== 'csv') {
+    // Advice to use `--array`, if the input is an object that contains an array of objects.
     const suggestOption = () => suggestArrayOption(start);
     // With `--format json`, an object would fail as "not an array", without that advice.
     const advice = format === 'json' ? suggestOption() : undefined;

@@ -38,7 +38,10 @@ export async function openText(
     return { ...input, isDecoded: false };
   }
   // Read ahead again, so that `start` holds converted text.
-  return { ...(await peek(convertToUtf8(input.chunks, sourceEncoding), 1)), isDecoded: true };
+  return {
+    ...(await peek(convertToUtf8(input.chunks, sourceEncoding), /* minBytes */ 1)),
+    isDecoded: true,
+  };
 }
 
 /**

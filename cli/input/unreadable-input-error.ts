@@ -10,7 +10,7 @@ export class UnreadableInputError extends CommandFailure {
     message: string,
     advice = 'Correct the input. If the wrong format was detected, specify the correct one with --format.',
   ) {
-    super(1, 'BROKEN_INPUT', message, advice);
+    super(/* exitCode */ 1, 'BROKEN_INPUT', message, advice);
   }
 }
 

@@ -56,7 +56,7 @@ export function formatResultLine(
     // Remove the operation's index in the SDK batch from the message, because it is not the line
     // number.
     const messageWithoutIndex = message.replace(/^operations\[\d+\]\.?/, '');
-    return line({
+    return toJsonLine({
       ok: false,
       ...operationFields,
       error: { ...error, message: messageWithoutIndex },
@@ -64,19 +64,19 @@ export function formatResultLine(
   }
   if (result.type === 'get') {
     return result.entry === undefined
-      ? line({ ok: true, ...operationFields, found: false })
-      : line({ ok: true, op, found: true, ...entryView(result.entry) });
+      ? toJsonLine({ ok: true, ...operationFields, found: false })
+      : toJsonLine({ ok: true, op, found: true, ...entryView(result.entry) });
   }
-  return line({ ok: true, op, ...writtenView(operation.key as Uint8Array, result.written) });
+  return toJsonLine({ ok: true, op, ...writtenView(operation.key as Uint8Array, result.written) });
 }
 
 /** Formats the result for an input line that is not a valid operation. */
 export function formatProblemLine(lineNumber: number, problem: string): string {
   const error = errorView(usageError(`line ${lineNumber}: ${problem}`, ''));
-  return line({ ok: false, line: lineNumber, error });
+  return toJsonLine({ ok: false, line: lineNumber, error });
 }
 
-function line(view: unknown): string {
+function toJsonLine(view: unknown): string {
   return `${JSON.stringify(view)}\n`;
 }
 

@@ -1,4 +1,7 @@
 // The JSON form of a transaction and its result, which `kvctl transact` and the HTTP gateway share.
+//
+// Each line is one operation: `check` is a condition on a key, `put` and `del` write a key, `add`
+// adds a job to a queue, and `append` adds events to a stream.
 
 import type { AddOptions, AddResult, JobState } from '../../src/client/api/types/queues.js';
 import type { JobInsert } from '../../src/client/patterns/queues/job-insert.js';
@@ -28,6 +31,7 @@ export interface Effects {
   readonly written: number;
   readonly deleted: number;
   readonly jobs?: AddedJob[];
+  /** Each stream's length after the append. */
   readonly appends?: { readonly length: number }[];
 }
 
@@ -60,6 +64,7 @@ export class JsonTransaction {
   /** Describes each job and append, for a dry run. */
   readonly inserts: string[] = [];
   readonly #writes = new Map<string, PlannedWrite>();
+  /** For each job, a function that returns its result once a commit has been attempted. */
   readonly #jobs: (() => AddedJob)[] = [];
   readonly #appends: { readonly stream: string; readonly getResult: () => Appended }[] = [];
 
@@ -143,6 +148,7 @@ export class JsonTransaction {
     this.transaction.check(keyBytes, expected);
   }
 
+  /** `keepId` is how long the job's id stays in use after the job has succeeded. */
   #addJob({ queue, namespace, data, id, delay = '0s', keepId, ...rest }: Fields): void {
     rejectFields('add', rest);
     const name = requireText('queue', queue);
@@ -159,6 +165,7 @@ export class JsonTransaction {
     this.inserts.push(`add a job to the queue ${JSON.stringify(name)}${condition}`);
   }
 
+  /** `expected` is the length that the stream must have before the append. */
   #addAppend({ stream, namespace, events, expected, ...rest }: Fields): void {
     rejectFields('append', rest);
     const name = requireText('stream', stream);

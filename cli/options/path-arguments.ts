@@ -36,6 +36,7 @@ export function checkPathArguments(_program: Command, command: Command): void {
   const advice = pipe && `Give a path on this machine, or use a pipe: \`${pipe}\`.`;
   const check = (field: string, path: string, urlAdvice: string | undefined): void => {
     checkLocalPath(field, path, urlAdvice);
+    // Quotes are only a warning if data is already stored under the quoted path.
     const warning = checkUnquotedPath(field, path, isInUse);
     if (warning !== undefined && !LOGGING_COMMANDS.has(command.name())) note(`warning: ${warning}`);
   };

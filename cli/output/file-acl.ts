@@ -3,7 +3,10 @@
 
 import { spawnSync } from 'node:child_process';
 
-/** The open file, as a child process of `run` sees it. */
+/**
+ * The path under which a child process of `run` finds the open file, which is the new file that the
+ * caller passes as `descriptor`.
+ */
 const OPEN_FILE = '/proc/self/fd/3';
 
 /** Returns whether the file at `path` has an ACL, or the open file has inherited its folder's. */

@@ -13,7 +13,8 @@ const READ = 0o4;
  */
 export function copyPermissions({ uid, gid, mode }: Permissions, descriptor: number): Permissions {
   try {
-    // Any member of a group may give a file to it, but only root may change the owner.
+    // Any member of a group may give a file to it, but only root may change the owner. So these are
+    // two calls, in which -1 leaves the other id unchanged.
     fchownSync(descriptor, -1, gid);
     fchownSync(descriptor, uid, -1);
   } catch {
@@ -31,9 +32,10 @@ export function copyPermissions({ uid, gid, mode }: Permissions, descriptor: num
 
 /** Returns whether somebody who could read the original may be unable to read the copy. */
 export function losesReaders(original: Permissions, copy: Permissions): boolean {
+  // 0o044 are the read bits of the group and the others.
   if ((original.mode & ~copy.mode & 0o044) !== 0) return true;
-  // The group and the others can still read. That leaves the original owner, who may now count as a
-  // member of the group, or as one of the others. Root can read any file.
+  // The group and the others have lost no read access. That leaves the original owner, who may now
+  // count as a member of the group, or as one of the others. Root can read any file.
   if (original.uid === copy.uid || original.uid === 0) return false;
   const [groupReads, othersRead] = [((copy.mode >> 3) & READ) !== 0, (copy.mode & READ) !== 0];
   if (groupReads === othersRead) return !othersRead;

@@ -9,6 +9,8 @@ const MAX_WIDTH = 100;
 
 /** A narrower column would be harder to read than a line that is too long. */
 const MIN_WRAP_WIDTH = 20;
+/** The number of spaces between the columns of a table. */
+const COLUMN_GAP = 2;
 const WRAP_INDENT = '  ';
 
 export interface ListColumn<T> extends Column<T> {
@@ -32,7 +34,7 @@ export function renderWrappedTable<T>(
   let width = MAX_WIDTH;
   for (const column of columns.filter((each) => each !== wrapped)) {
     const lines = [column.title, ...rows.flatMap((row) => linesOf(column, row))];
-    width -= measureLongestLine(lines.join('\n')) + 2;
+    width -= measureLongestLine(lines.join('\n')) + COLUMN_GAP;
   }
   const wrap = (line: string) => wrapLine(line, Math.max(width, MIN_WRAP_WIDTH));
   const lines = rows.flatMap((row) => {
@@ -55,6 +57,7 @@ export function renderWrappedTable<T>(
 export function renderSplitTable<T>(columns: readonly Column<T>[], rows: readonly T[]): string {
   for (let count = columns.length; ; count--) {
     const table = renderTable(columns.slice(0, count), rows);
+    // A table keeps at least two columns: the repeated one, and one more.
     if (count > 2 && measureLongestLine(table) > MAX_WIDTH) continue;
     if (count === columns.length) return table;
     return `${table}\n${renderSplitTable(columns.toSpliced(1, count - 1), rows)}`;

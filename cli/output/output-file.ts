@@ -24,11 +24,12 @@ import { note } from './output.js';
  */
 export const PRIVATE_FILE_MODE = 0o600;
 
+const TEMP_NAME_CHOICES = 2 ** 40;
 const GROUP_BITS = 0o070;
 
 /** Returns a name that no other writer uses. A process id would repeat in containers. */
 function createTempPath(path: string): string {
-  return `${path}.${randomInt(2 ** 40)}.part`;
+  return `${path}.${randomInt(TEMP_NAME_CHOICES)}.part`;
 }
 
 interface ReplaceOptions {
@@ -60,6 +61,7 @@ export class OutputFile {
     /** The file's path until it is committed. Undefined for pipes and devices. */
     private readonly tempPath: string | undefined,
     private readonly handle: FileHandle,
+    /** Whether the file to replace has other hard links. */
     private readonly hasOtherLinks: boolean,
   ) {}
 

@@ -43,7 +43,7 @@ export class Preview {
   /** Counts and prints changes. */
   async add(changes: readonly KeyChange[]): Promise<void> {
     for (const { change } of changes) this.#counts[change]++;
-    await writeData(changes.map((keyChange) => this.#formatBeforeAfter(keyChange)).join(''));
+    await writeData(changes.map((keyChange) => this.#formatChange(keyChange)).join(''));
   }
 
   /**
@@ -74,11 +74,14 @@ export class Preview {
     );
   }
 
-  #formatBeforeAfter(keyChange: KeyChange): string {
+  #formatChange(keyChange: KeyChange): string {
     if (this.format === 'json') return this.#jsonArray.entry(keyChange);
     if (this.format === 'jsonl') return `${serializeChange(keyChange)}\n`;
     // In a table, the keys are aligned two spaces after the longest word, `overwrite`.
-    const prefix = this.format === 'raw' ? `${keyChange.change}\t` : keyChange.change.padEnd(11);
+    const prefix =
+      this.format === 'raw'
+        ? `${keyChange.change}\t`
+        : keyChange.change.padEnd('overwrite  '.length);
     return `${prefix}${bytesToDisplay(keyChange.key)}\n`;
   }
 }

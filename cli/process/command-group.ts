@@ -111,6 +111,7 @@ export class CommandGroup {
    * Returns false if `terminate` was called earlier.
    */
   async terminateLeftovers(graceMs: number): Promise<boolean> {
+    // Processes that are about to exit get one poll interval to do so.
     const hasLeftovers =
       this.#termination === undefined && !(await this.#waitUntilEmpty(POLL_INTERVAL_MS));
     await this.terminate(graceMs);

@@ -9,6 +9,7 @@ export function ignoreServerSignals(onIgnored: (signal: NodeJS.Signals) => void)
   // Which of standard input (0) and standard error (2) are terminals at startup.
   const terminalFds = [0, 2].filter((fd) => isatty(fd));
   process.on('SIGHUP', (signal) => {
+    // If a descriptor has stopped being a terminal, the signal means that the terminal was closed.
     if (terminalFds.every((fd) => isatty(fd))) return onIgnored(signal);
     // Node.js cannot exit normally without its terminal, so SIGHUP must terminate the process.
     process.removeAllListeners(signal);

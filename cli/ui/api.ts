@@ -76,7 +76,9 @@ export interface CollectedRows<Row> {
 export interface ClusterOverview {
   readonly name: string;
   readonly replication: number;
+  /** Whether keys with the same `{name}` share a partition. */
   readonly keyGroups: boolean;
+  /** The groups of members that hold the same partitions. */
   readonly cells: readonly CellRow[];
   /** For each consistency level, the share of keys that stays available if a node or zone fails. */
   readonly tolerance: readonly ToleranceRow[];
@@ -150,7 +152,10 @@ export interface Sample {
   readonly differing: number | null;
 }
 
-/** A fault to inject or undo. `cut` isolates a node, and `up` starts all stopped nodes. */
+/**
+ * A fault to inject or undo. `cut` isolates a node, `delay` slows its messages, and `skew` shifts
+ * its clock. `heal` removes all cuts and delays, and `up` starts all stopped nodes.
+ */
 export type Fault =
   | { kind: 'kill' | 'start' | 'pause' | 'resume' | 'cut'; node: string }
   | { kind: 'delay' | 'skew'; node: string; ms: number }

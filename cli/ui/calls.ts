@@ -27,7 +27,9 @@ export interface LocalCluster {
 
 interface CallDeps {
   readonly poller: ClusterPoller;
+  /** Generates demo traffic. */
   readonly load: LightLoad;
+  /** Runs the staleness probe, which measures how often reads miss the latest write. */
   readonly probe: ProbeRunner;
   readonly local: LocalCluster | undefined;
   readonly readOnly: boolean;
@@ -40,20 +42,31 @@ type Handler<N extends CallName> = readonly [
   handle: (input: CallInput<N>) => CallOutput<N> | Promise<CallOutput<N>>,
 ];
 
-// The Valibot (`v`) schemas of the input fields. Each is named after the field that it validates.
-const text = v.pipe(v.string(), v.maxLength(256));
+// Generous upper bounds for input from the browser.
+const MAX_TEXT_LENGTH = 256;
+/** A key has at most 4,096 bytes, and each takes up to three characters when percent-encoded. */
+const MAX_KEY_TEXT_LENGTH = 16_384;
+const MAX_DELAY_MS = 60_000;
+const MAX_SKEW_MS = 24 * 60 * 60 * 1_000;
+const MAX_READ_BYTES = 2 ** 30;
+const MAX_PROBE_SECONDS = 60;
+
+// The Valibot (`v`) schemas from which the handlers below build their input fields.
+const text = v.pipe(v.string(), v.maxLength(MAX_TEXT_LENGTH));
 const key = v.pipe(
   v.string(),
-  v.maxLength(16_384),
+  v.maxLength(MAX_KEY_TEXT_LENGTH),
   v.regex(KEY_TEXT_PATTERN, 'must be percent-encoded'),
 );
 const integerBetween = (min: number, max: number) =>
   v.pipe(v.number(), v.integer(), v.minValue(min), v.maxValue(max));
+/** The fields of a get, put or delete. `via` is the coordinator's id, or empty for any replica. */
 const target = { key, level: v.picklist(CONSISTENCY_LEVELS), via: text };
 const version = v.pipe(
   text,
   v.check((value) => parseVersion(value) !== undefined, 'is not a valid version'),
 );
+/** The state of the key that the user last saw. A write is refused if the key has changed since. */
 const seen = v.strictObject({
   found: v.boolean(),
   version: v.optional(version),
@@ -63,17 +76,22 @@ const base64 = v.pipe(
   v.string(),
   v.check((value) => Buffer.from(value, 'base64').toString('base64') === value, 'is not base64'),
 );
+/**
+ * `cut` isolates a node, `delay` slows its messages, and `skew` shifts its clock. `heal` removes
+ * all cuts and delays, and `up` starts all stopped nodes.
+ */
 const fault = v.variant('kind', [
   v.strictObject({ kind: v.picklist(['kill', 'start', 'pause', 'resume', 'cut']), node: text }),
-  v.strictObject({ kind: v.literal('delay'), node: text, ms: integerBetween(0, 60_000) }),
+  v.strictObject({ kind: v.literal('delay'), node: text, ms: integerBetween(0, MAX_DELAY_MS) }),
   v.strictObject({
     kind: v.literal('skew'),
     node: text,
-    ms: integerBetween(-86_400_000, 86_400_000),
+    ms: integerBetween(-MAX_SKEW_MS, MAX_SKEW_MS),
   }),
   v.strictObject({ kind: v.picklist(['heal', 'up']) }),
 ]);
-const maxBytes = v.optional(integerBetween(0, 2 ** 30));
+/** How much of a value to return. */
+const maxBytes = v.optional(integerBetween(0, MAX_READ_BYTES));
 const logFilter = { node: text, text, warningsOnly: v.boolean() };
 const traceId = v.pipe(text, v.regex(/^[\da-f]{32}$/i, 'must be 32 hexadecimal digits'));
 
@@ -101,7 +119,9 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
       { on: v.boolean() },
       (args) => requireLocalCluster() && load.setEnabled(args.on),
     ],
+    // Lists one page of keys, starting at the key `from`, as the node `via` sees them.
     keys: ['reads', { prefix: key, from: key, via: text }, (args) => listKeys(poller, args)],
+    // `copies` compares the key's records on all replicas, and `value` reads one replica's value.
     copies: ['reads', { key }, (args) => fetchCopies(poller, args)],
     value: ['reads', { key, node: text, maxBytes }, (args) => readReplicaValue(poller, args)],
     get: ['reads', target, (args) => getKey(poller, args)],
@@ -110,7 +130,7 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
     probe: ['reads', {}, () => probe.state()],
     startProbe: [
       'changes',
-      { seconds: integerBetween(1, 60) },
+      { seconds: integerBetween(1, MAX_PROBE_SECONDS) },
       (args) => probe.start(args.seconds),
     ],
     stopProbe: ['changes', {}, () => probe.stop()],

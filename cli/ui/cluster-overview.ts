@@ -20,6 +20,8 @@ import { buildCellRows } from '../admin/tolerance/cell-view.js';
 import { formatTolerance } from '../admin/tolerance/tolerance-view.js';
 import { reportLiveTolerance } from '../admin/tolerance/unavailable-nodes.js';
 
+const MAX_WAIT_REASONS = 3;
+
 /**
  * Builds the overview. `halted` maps the id of each local node that is not running to its process
  * state, such as `paused`.
@@ -90,6 +92,7 @@ function buildNodeRow(node: ObservedMember, haltedState: string | undefined): No
 function describeFaults({ report }: ObservedMember): readonly string[] {
   // A report without structured `conditions` offers only the node's own descriptions.
   if (report?.conditions === undefined) return report?.faults ?? [];
+  // `dropTo` and `dropFrom` list the nodes to and from which messages are dropped.
   const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
   const cut = [...new Set([...dropTo, ...dropFrom])].sort();
   return [
@@ -113,9 +116,10 @@ function describeMemberChange(status: ClusterStatus): string[] {
       : [];
   });
   return [
-    [`Membership change in progress: ${changeReports[0].change}.`, ...waitReasons.slice(0, 3)].join(
-      ' ',
-    ),
+    [
+      `Membership change in progress: ${changeReports[0].change}.`,
+      ...waitReasons.slice(0, MAX_WAIT_REASONS),
+    ].join(' '),
   ];
 }
 
@@ -126,6 +130,7 @@ export function computeSample({ nodes }: ClusterStatus, partitions: readonly Par
     const reportedValues = rows.flatMap((row) => row[field] ?? []);
     return reportedValues.length === 0 ? null : round(sum(reportedValues));
   };
+  // Each node's histogram of its recent gets and puts.
   const latencies = nodes.map((node) =>
     computeRecentDurations(node, ({ durations }) =>
       durations.flatMap((each) => (['get', 'put'].includes(each.operation) ? each.took : [])),

@@ -146,6 +146,7 @@ export class ClusterPoller {
     const sameClusterLists = lists.filter(({ clusterId }) => clusterId === last?.clusterId);
     const fallbackLists = last ? lists : [];
     const candidates = sameClusterLists.length > 0 ? sameClusterLists : fallbackLists;
+    // `placementVersion` is the version of the member list.
     const newestFirst = candidates.sort((a, b) => b.placementVersion - a.placementVersion);
     return newestFirst[0] ?? last;
   }

@@ -5,7 +5,7 @@ const IDLE_TIMEOUT_MS = 5_000;
 
 /**
  * Caches the web console's connections to the nodes, because a handshake costs a node more than a
- * status call. An open connection is pinged, so idle ones are closed.
+ * status call. Idle connections are closed, because each open one costs regular pings.
  */
 export class ConnectionCache {
   readonly #connections = new Map<string, { client: UnaryClient; idleTimer: NodeJS.Timeout }>();

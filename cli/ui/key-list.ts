@@ -35,6 +35,7 @@ export async function listKeys(
   maxScans = MAX_SCANS,
 ): Promise<KeyPage> {
   const status = await poller.recentStatus();
+  // `input.via` is the id of the node that the user chose for the scans, or empty for any node.
   const { id: via, endpoint, roundTripMs = 0 } = chooseNode(status, input.via);
   const prefix = decodeKeyText(input.prefix);
   // An empty `end` means that the range has no upper bound.

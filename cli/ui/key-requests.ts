@@ -142,6 +142,7 @@ async function sendTraced(
 ): Promise<RequestResult> {
   const key = decodeKeyText(target.key);
   const status = await poller.recentStatus();
+  // `target.via` is the id of the coordinator that the user chose, or empty for any replica.
   const { id: via, endpoint, zone } = chooseNode(status, target.via, findKeyReplicas(status, key));
   const traceId = randomBytes(16).toString('hex');
   // A W3C trace context header. The flag `01` asks the nodes to record the trace.

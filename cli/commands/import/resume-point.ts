@@ -15,7 +15,10 @@ const schema = v.strictObject({
    * Shows whether the input is still the same file. For standard input, the size and time are 0.
    */
   input: v.object({ path: v.string(), bytes: v.number(), modifiedMs: v.number() }),
-  /** The options that determine keys and values. All runs of one import must use the same ones. */
+  /**
+   * The options that determine keys and values, as text. All runs of one import must use the same
+   * ones.
+   */
   plan: v.string(),
   /** How many records at the start of the input are finished, whether stored or rejected. */
   records: count,

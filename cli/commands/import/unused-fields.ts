@@ -16,6 +16,7 @@ import {
  */
 const MAX_REPORTED_FIELDS = 100;
 const MAX_KNOWN_FIELDS = 10_000;
+/** A word in a field's name that suggests an expiry, such as `ttl`, `pttl` or `expires`. */
 const EXPIRY_WORD = /^(?:p?ttl\w*|p?expir\w*|exp|lifetime|until)$/;
 
 type Fields = Readonly<Record<string, unknown>>;
@@ -41,6 +42,10 @@ export class UnusedFields {
   /** Whether some ignored field looks like an expiry. */
   #hasUnusedExpiry = false;
 
+  /**
+   * `plan` holds the import's options: `key` is the template of `--key`, `valueField` is the field
+   * of `--value`, and `expiryFields` are those of `--ttl-field` and `--expires-field`.
+   */
   constructor(private readonly plan: ImportPlan) {
     this.#usedFields = listUsedFields(plan);
     this.#knownFields = new Set(this.#usedFields);

@@ -24,10 +24,19 @@ import { encodingOption, type Settings } from '../../options/settings.js';
 import { requireKvError, EXIT, markIfPartial } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 
+const DEFAULT_AT_ONCE = 1_000;
+const MAX_AT_ONCE = 10_000;
+
 export function batchCommand(): KvCommand {
   return new KvCommand('batch', 'run many operations from a file, one JSON object per line')
     .argument('[file]', 'input file, or - for standard input (the default)')
-    .count('--at-once <n>', 'number of concurrent operations, 1 to 10000', 1, 10_000, 1_000)
+    .count(
+      '--at-once <n>',
+      'number of concurrent operations, 1 to 10000',
+      1,
+      MAX_AT_ONCE,
+      DEFAULT_AT_ONCE,
+    )
     .addOption(encodingOption())
     .addOption(dryRunOption())
     .details(
@@ -68,6 +77,7 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
         }
       }
     } catch (error) {
+      // If any write was sent, the error must say that the command may have changed data.
       throw markIfPartial(signal.aborted ? signal.reason : error, runner.writesSent > 0);
     } finally {
       if (runner.writesSent > 0) note(`${formatWriteCounts(runner)}.`);

@@ -28,6 +28,7 @@ export async function printCas(
   }
   const { found, requestId, receipt } = result;
   const details = { found: found && entryView(found), receipt: receipt && receiptView(receipt) };
+  // Only the JSON formats print a result here. For the others, the error says everything.
   await printView(format, { key: bytesToJson(key), swapped: false, requestId, ...details }, '');
   throw comparisonFailedError(key, found);
 }

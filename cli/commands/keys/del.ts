@@ -67,6 +67,7 @@ Examples:
           for (const key of keys) written.push(await kv.delete(key, { receipt }));
         } catch (error) {
           if (keys.length === 1) throw error;
+          // If earlier keys were deleted, the error must say that the command has changed data.
           throw markIfPartial(addKeyToError(error, keys, written.length), written.length > 0);
         } finally {
           const views = written.map((one, index) => writtenView(keys[index] as Uint8Array, one));
@@ -145,6 +146,10 @@ export async function deleteByPrefix(
   return { deleted, shadowed };
 }
 
+/**
+ * Yields the keys with the prefix, in batches. Within a page, `orderForDeletion` puts the
+ * checkpoints of stream consumers last, because a consumer without one would repeat events.
+ */
 async function* scanKeyPages(
   kv: Pick<Kv<Uint8Array>, 'scan'>,
   prefix: Uint8Array,

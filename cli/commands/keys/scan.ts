@@ -181,6 +181,7 @@ export function formatValuePreview(value: Uint8Array | undefined): string {
  */
 function dropLastCharacter(bytes: Uint8Array): Uint8Array {
   let end = bytes.length;
+  // Skips the continuation bytes of a character of up to 4 bytes. `end - 1` is then its first byte.
   while (end > bytes.length - 4 && ((bytes[end - 1] as number) & 0xc0) === 0x80) end--;
   return bytes.subarray(0, Math.max(end - 1, 0));
 }

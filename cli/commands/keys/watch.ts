@@ -25,6 +25,7 @@ import { readFileIfExists } from '../../process/system.js';
 
 interface WatchOptions extends ScanFlags {
   readonly key?: string;
+  /** Whether to print the existing keys before the changes. */
   readonly all?: true;
   readonly expiry?: true;
   readonly resume?: string;

@@ -7,6 +7,7 @@ import { note, printRows, type Column } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import type { Settings } from '../../options/settings.js';
 
+/** `copied` says whether an intact copy has replaced the record. If not, the key was removed. */
 const COLUMNS: readonly Column<GivenUpRecord>[] = [
   { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) },
   { title: 'NOW', cell: ({ copied }) => (copied ? 'a copy, which may be older' : 'absent') },
@@ -30,7 +31,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
       if (corruptKeys > 0) throw createStillDamagedError(node, corruptKeys);
     } catch (error) {
       if (rows.length === 0 || !(error instanceof KvError)) throw error;
-      // The step that failed may have had no effect, but the command has had one.
+      // Some records are already discarded, so the error must not say that nothing has changed.
       throw new KvError(
         error.code,
         `${error.message}; the damaged records of the printed keys were already discarded`,

@@ -1,5 +1,6 @@
 // `kvctl explain` prints two tables about one key: each replica's copy, with the winning ones
-// marked, and each replica's repair state. A third appears if the key is staged.
+// marked, and each replica's repair state. A third appears if a transaction has staged (locked) the
+// key.
 
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
 import type { ExplainedReplica, LocalStageReport } from '../../../src/wire/messages/reports.js';
@@ -41,6 +42,8 @@ Example:
     )
     .run(async (settings, keyText: string, options: { readonly keyHex?: true }) => {
       const key = keyArgument(keyText, options.keyHex);
+      // `report` lists the copies, as one node has read them, and `cluster` describes that node.
+      // `states` has each replica's own repair state.
       const { report, cluster, states } = await gatherCopies(key, settings);
       // `winner` is a comma-separated list of the replicas with the winning copy, and may be empty.
       const winners = report.winner.split(',').map((id) => id.trim());
@@ -70,6 +73,10 @@ Example:
     });
 }
 
+/**
+ * `local` is what the replica reports about the key. If it did not respond, `reason` says why.
+ * `hintsOwed` are the nodes that missed a write, and `rounds` the latest comparisons with peers.
+ */
 const STATE_COLUMNS: readonly Column<KeyState>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   {
@@ -155,6 +162,7 @@ function buildCopyColumns(winners: readonly string[]): readonly Column<Explained
 function describeCopy(replica: ExplainedReplica): string {
   const { result, tombstone, expiresAtMs, expired, hidden, reason } = replica;
   if (reason !== '') return `${result}: ${reason}`;
+  // A `hidden` tombstone counts as absent, because the replicas that lack it may have dropped it.
   if (tombstone) return hidden ? 'tombstone, to be dropped' : 'tombstone';
   if (expiresAtMs === undefined) return result;
   return `${result}, ${expired ? 'expired' : 'expires'} ${formatIsoTime(expiresAtMs)}`;

@@ -17,6 +17,10 @@ import { KvCommand } from '../../options/kv-command.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { type RepairRow, repairAll } from '../../admin/repair-all.js';
 
+/**
+ * A row is one node's comparison with one peer, or stands for a node that kvctl cannot reach.
+ * `pulled` counts the records copied to the node, and `pushed` those copied to the peer.
+ */
 const COLUMNS: readonly Column<RepairRow>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'WITH', cell: (row) => (row.unreachable ? '-' : row.peer) },
@@ -77,6 +81,7 @@ Examples:
         );
       }
       if (shouldAcceptLoss === true && selectedNode !== undefined) {
+        // A node has no status report if it did not respond.
         if (selectedNode.report === undefined)
           throw new KvError(
             'UNAVAILABLE',
@@ -111,7 +116,8 @@ export function summarizeRepair(rows: readonly RepairRow[]): string {
 
 /**
  * Returns a failure unless every pair of nodes was compared. Both nodes of a pair attempt the
- * comparison, and one success is enough.
+ * comparison, and one success is enough. `nodes` are their status reports, which only refine the
+ * advice.
  */
 export function checkRepairComplete(
   rows: readonly RepairRow[],

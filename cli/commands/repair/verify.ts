@@ -38,6 +38,10 @@ const MAX_LISTED_KEYS = 10_000;
 const LIMIT_HELP = `maximum number of differing keys to list, up to ${formatCount(MAX_LISTED_KEYS)}`;
 
 export interface Verification {
+  /**
+   * The totals. `partitions` counts all partitions, and `compared` those of which every replica was
+   * compared. `differing` counts keys, and `uncompared` lists the nodes that were left out.
+   */
   readonly summary: VerifySummaryReport;
   /** The first differences that were found, at most --limit. */
   readonly differences: readonly DifferenceReport[];
@@ -109,8 +113,8 @@ async function verify(settings: Settings, limit: number, deep?: true): Promise<V
 }
 
 /**
- * Queries the nodes for corrupt records. A comparison cannot reveal those of a key that has only
- * one replica.
+ * Queries the nodes for corrupt records. A comparison cannot reveal the corruption of a key that
+ * has only one replica.
  */
 async function findDamagedNodes(settings: Settings, deep?: true) {
   const { cluster, nodes } = await fetchClusterStatus(settings);

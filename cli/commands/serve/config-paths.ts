@@ -23,6 +23,7 @@ export interface PathSetting {
  * folder.
  */
 export function resolveIntendedPath({ path, origin, file }: PathSetting): string {
+  // Throws if the path is a URL.
   checkLocalPath(origin, path);
   if (/^~(?:$|[/\\])/.test(path)) return join(homedir(), path.slice(1));
   if (path.startsWith('~') && !existsSync(path))
@@ -37,8 +38,9 @@ export function resolveIntendedPath({ path, origin, file }: PathSetting): string
  */
 export function resolveDataFolder(setting: PathSetting, warn: (line: string) => void): string {
   const [intended, literal] = [resolveIntendedPath(setting), resolve(setting.path)];
-  // Check the path for literal quotes. For a path with `~`, check its expansion, because the quotes
-  // may come from HOME.
+  // A path that has kept its quotes, as from a Docker env file, is an error, or only a warning if
+  // data is already stored there. For a path with `~`, check the expansion, because the quotes may
+  // come from HOME.
   const written = setting.path.startsWith('~') ? intended : setting.path;
   const warning = checkUnquotedPath(setting.origin, written, hasData, [intended, literal]);
   if (warning !== undefined) warn(warning);
@@ -56,7 +58,8 @@ export function resolveDataFolder(setting: PathSetting, warn: (line: string) => 
 
 /**
  * Resolves the `identity` setting, the node's TLS key and certificate. It may also be PEM text or
- * the name of a saved context (`prod` for `~/.quorate/prod.pem`), which are returned unchanged.
+ * a context name, which is short for a saved identity (`prod` for `~/.quorate/prod.pem`), which are
+ * returned unchanged.
  */
 export function resolveIdentityPath(setting: PathSetting, warn: (line: string) => void): string {
   const { path } = setting;
@@ -67,6 +70,7 @@ export function resolveIdentityPath(setting: PathSetting, warn: (line: string) =
   const intended = resolveIntendedPath(setting);
   if (existsSync(intended)) return intended;
   if (existsSync(resolve(path))) return fallBackToLiteralPath(intended, setting, warn);
+  // Throws if the path has kept its quotes, which would explain why the file is missing.
   checkUnquotedPath(setting.origin, path, existsSync);
   // No file exists. A value that could be a context name is returned unchanged.
   return contextPath === undefined ? intended : path;

@@ -36,6 +36,7 @@ export interface ConfigSources {
   readonly environment: Readonly<Record<string, string | undefined>>;
   /** Path of a TOML file, from `--config` or QUORATE_CONFIG. */
   readonly file: string | undefined;
+  /** Whether stderr is a terminal, which determines the default log format. */
   readonly isTerminal: boolean;
   /** Called for settings that are valid, but may not be what the operator meant. */
   readonly warn?: (line: string) => void;
@@ -54,6 +55,7 @@ export function loadConfig(sources: ConfigSources): NodeConfig {
   const file = sources.file && resolveIntendedPath({ path: sources.file, origin: 'config' });
   if (sources.file && file) {
     const origin = sources.file === environment['QUORATE_CONFIG'] ? 'QUORATE_CONFIG' : '--config';
+    // A path that has kept its quotes is an error, or only a warning if such a file exists.
     const warning = checkUnquotedPath(origin, sources.file, existsSync);
     if (warning !== undefined) warn(warning);
   }

@@ -60,7 +60,8 @@ Examples:
 }
 
 async function runDevNode(options: DevOptions): Promise<void> {
-  // The parser must accept 0, because it also sees the `--port` of `kvctl dev cluster gateway`.
+  // Port 0 is rejected here and not by the option's parser, because that parser also sees the
+  // `--port` of `kvctl dev cluster gateway`.
   if (options.port === 0) throw usageError('--port: a node needs a port from 1 to 65535');
   const data = options.data ?? mkdtempSync(join(tmpdir(), 'quorate-dev-'));
   const endpoint = `127.0.0.1:${options.port}`;

@@ -1,5 +1,6 @@
 // Replaces this process with a second start of the same command. That keeps the process id, the
-// command line and the standard streams.
+// command line and the standard streams. `kvctl serve` uses it to apply memory limits, which
+// Node.js reads only at startup.
 
 import { spawnSync } from 'node:child_process';
 import { existsSync, fstatSync, lstatSync, realpathSync, statSync, type Stats } from 'node:fs';
@@ -24,7 +25,8 @@ interface PipeStream {
 
 /**
  * Starts the command again in this process, with `variables` added to its environment. Returns only
- * if that is not possible, and then gives the reason.
+ * if that is not possible, and then gives the reason. `configFile` is a file that the second start
+ * must be able to read again.
  */
 export async function executeAgain(
   variables: NodeJS.ProcessEnv,
@@ -38,7 +40,7 @@ export async function executeAgain(
     const reason = findReasonNotToExecute(commandLine, configFile);
     if (reason !== undefined) return reason;
     // `execve` would lose a signal that has been caught but not yet handled. The event loop handles
-    // signals once per turn, so wait for a complete turn.
+    // signals once per turn, so wait for a complete turn. The first wait only ends the current one.
     await nextTurn();
     await nextTurn();
     // Node.js makes a pipe non-blocking, which affects all processes that share the pipe. At exit,
@@ -88,6 +90,7 @@ function findReasonNotToExecute(
   configFile: string | undefined,
 ): string | undefined {
   if (process.channel) return 'a process manager has an IPC channel to it';
+  // `process.argv` omits the options of Node.js, so the script's position is counted from the end.
   const script = commandLine.at(1 - process.argv.length) ?? '';
   if (
     tryOrUndefined(() => realpathSync(script)) !==
@@ -100,7 +103,7 @@ function findReasonNotToExecute(
   if (stream !== undefined) return `${stream} can be read only once`;
   const descriptor = findNeededDescriptor();
   if (descriptor !== undefined) return `it would lose file descriptor ${descriptor}`;
-  // If Node.js was started through the dynamic loader, this is the loader's path.
+  // If Node.js was started through the dynamic loader, `process.execPath` is the loader's path.
   if (askNode(['--version']) !== process.version)
     return `${process.execPath} does not start Node.js`;
   return undefined;
@@ -138,6 +141,7 @@ function findNeededDescriptor(): number | undefined {
     const mode = readAccessMode(descriptor);
     return !open.some((other, at) => isSame(other) && readAccessMode(at) !== mode);
   };
+  // Descriptors 0 to 2 are the standard streams, which stay open.
   const descriptor = open.findIndex((stats, at) => at > 2 && stats && isNeeded(stats, at));
   return descriptor === -1 ? undefined : descriptor;
 }

@@ -13,7 +13,7 @@ import {
  * metric no samples, which omits it.
  */
 export function buildLoadMetrics(load: LoadStatus): Metric[] {
-  const { disk, loop, peers, resources: used } = load;
+  const { disk, loop, peers, resources } = load;
   const phases = ['wait', 'lookup', 'sync'] as const;
   const byPeer = (field: 'readP99Ms' | 'repairedAgoMs'): MetricSample[] =>
     peers.map((peer) => ({ labels: { peer: peer.nodeId }, value: peer[field] / 1_000 }));
@@ -46,7 +46,7 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
     metric(
       'event_loop_busy_seconds_total',
       'Time that the event loop was busy. Its rate is the utilization of the main thread.',
-      used.loopBusyMs / 1_000,
+      resources.loopBusyMs / 1_000,
     ),
     metric('commit_records_total', 'Records committed.', load.commitRecords),
     metric('commit_waiting', 'Writes waiting for the disk.', load.commitWaiting),
@@ -69,32 +69,32 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
     metric(
       'disk_free_bytes',
       'Free bytes on the data disk.',
-      used.diskSizeBytes ? used.diskFreeBytes : [],
+      resources.diskSizeBytes ? resources.diskFreeBytes : [],
     ),
     metric(
       'disk_reserved_bytes',
       'Free bytes reserved for deletes, repairs and compactions.',
-      used.diskReservedBytes,
+      resources.diskReservedBytes,
     ),
-    metric('disk_size_bytes', 'Size of the data disk.', used.diskSizeBytes || []),
-    metric('heap_bytes', 'JavaScript heap in use.', used.heapBytes),
-    metric('heap_limit_bytes', 'Limit of the JavaScript heap.', used.heapLimitBytes),
-    metric('memory_limit_bytes', 'Memory of the container or machine.', used.memoryLimitBytes),
+    metric('disk_size_bytes', 'Size of the data disk.', resources.diskSizeBytes || []),
+    metric('heap_bytes', 'JavaScript heap in use.', resources.heapBytes),
+    metric('heap_limit_bytes', 'Limit of the JavaScript heap.', resources.heapLimitBytes),
+    metric('memory_limit_bytes', 'Memory of the container or machine.', resources.memoryLimitBytes),
   ];
   return [
     ...quorateMetrics.map((each) => ({ ...each, name: `quorate_${each.name}` })),
-    metric('process_cpu_seconds_total', 'User and system CPU time.', used.cpuMs / 1_000),
+    metric('process_cpu_seconds_total', 'User and system CPU time.', resources.cpuMs / 1_000),
     metric(
       'process_start_time_seconds',
       'Process start time, in Unix seconds.',
-      used.startedAtMs / 1_000,
+      resources.startedAtMs / 1_000,
     ),
     metric(
       'process_resident_memory_bytes',
       'Resident memory, including mapped files.',
-      used.residentBytes || [],
+      resources.residentBytes || [],
     ),
-    metric('process_open_fds', 'Open files and connections.', used.openFiles || []),
-    metric('process_max_fds', 'Limit of open files and connections.', used.maxFiles || []),
+    metric('process_open_fds', 'Open files and connections.', resources.openFiles || []),
+    metric('process_max_fds', 'Limit of open files and connections.', resources.maxFiles || []),
   ];
 }

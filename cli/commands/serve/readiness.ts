@@ -13,9 +13,10 @@ const NOT_READY_STATES: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * How long after its start a node waits for its peers to reach it. Kubernetes caches DNS records
- * for 30 seconds, and an attempt to connect to the old address takes up to 5 more. Beyond that, the
- * network link itself must be broken, and waiting would only keep a working node out of service.
+ * How long after its start a node waits for its peers to reach it. A restarted node may have a new
+ * address. Kubernetes caches DNS records for 30 seconds, and an attempt to connect to the old
+ * address takes up to 5 more. Beyond that, the network link itself must be broken, and waiting
+ * would only keep a working node out of service.
  */
 export const MAX_PEER_WAIT_MS = 40_000;
 

@@ -1,5 +1,6 @@
-// Sizes the JavaScript heap and the thread pool from a node's memory plan. Node.js fixes both when
-// it starts, so `kvctl serve` executes itself again with a new environment:
+// Sizes the JavaScript heap and the thread pool from a node's memory plan, which divides its
+// `memory` setting among its parts. Node.js fixes both when it starts, so `kvctl serve` executes
+// itself again with a new environment:
 //
 // 1. `detectRuntime` finds out with which limits this process has started.
 // 2. `chooseVariables` decides whether it needs another start, and with which variables.
@@ -11,15 +12,26 @@ import { hardMemoryLimitBytes, readProcFile } from '../../../src/io/resources.js
 import { askNode, executeAgain } from './execute-again.js';
 
 const MIB = 1024 * 1024;
+// V8's flags for the sizes of its heap's young generation (the semi-space) and old generation.
 const YOUNG_FLAG = '--max-semi-space-size';
 const OLD_FLAG = '--max-old-space-size';
+/** Matches any flag that sizes the heap, with its value. V8 accepts `_` in place of `-`. */
 const HEAP_FLAGS =
   /(?<![^\s"'])--max[-_](?:semi[-_]space|old[-_]space|heap)[-_]size(?:[-_]percentage[= ]|=)[\d.]*/g;
-/** In glibc, memory that is freed in one thread's arena is of no use to the others. */
+/**
+ * The number of malloc arenas for a node with low memory. It is small, because glibc cannot reuse
+ * memory that is freed in one arena for another.
+ */
 const LOW_MEMORY_ARENAS = 2;
-/** Up to this version, Node.js's default semi-space is too large only for a node with low memory. */
+/**
+ * Up to this major version, Node.js's default semi-space is too large only for a node with low
+ * memory.
+ */
 const LAST_SMALL_HEAP_VERSION = 22;
-/** Tells a process that it has executed itself: its id, and the limit that its heap had before. */
+/**
+ * The environment variable that marks a second start. It holds the process id, and the heap limit
+ * of the first start.
+ */
 const EXECUTED = 'KVCTL_EXECUTED';
 
 /** The limits with which this process has started. */
@@ -94,7 +106,9 @@ function detectRuntime(plan: MemoryPlan, heapLimitBytes: number): Runtime {
   };
 }
 
-/** Returns the environment variables for a second start, or undefined if all limits are in effect. */
+/**
+ * Returns the environment variables for a second start, or undefined if all limits are in effect.
+ */
 function chooseVariables(plan: MemoryPlan, runtime: Runtime): NodeJS.ProcessEnv | undefined {
   const { optionFlags, argumentFlags, ignoresOptionFlags, lacksThreads, lacksArenas } = runtime;
   const givenFlags = [...optionFlags, ...argumentFlags].join(' ');
@@ -164,7 +178,8 @@ export function missingHeapFlags(
   if (has('--max-heap-size')) return [];
   const flags: string[] = [];
   if (!has(YOUNG_FLAG)) flags.push(`${YOUNG_FLAG}=${semiSpaceBytes / MIB}`);
-  // Node.js would allow half of the container, and so end a node that still has memory.
+  // By default, Node.js limits the heap to half of the container's memory, so a node could crash
+  // while memory is still free.
   if (!has(OLD_FLAG))
     flags.push(`${OLD_FLAG}=${Math.ceil(Math.min(oldSpaceBytes, hardLimitBytes) / MIB)}`);
   return flags;

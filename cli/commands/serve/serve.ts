@@ -75,13 +75,15 @@ Examples:
         if (options['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
+      // This may start the process again with other memory limits. It returns advice if it cannot.
       const advice = await applyRuntimeLimits(
         config.memory,
         file && resolveIntendedPath({ path: file, origin: 'config' }),
       );
       if (advice !== undefined) warnings.push(advice);
       // `--zone` is a global option of kvctl that is easily mistaken for a node setting. Listing it
-      // in `explicit` lets the node report that it is ignored.
+      // in `explicit`, the settings that the operator gave, lets the node report that it is
+      // ignored.
       const zone = options['zone'] as string | undefined;
       await serve({ ...config, explicit: { ...config.explicit, zone } }, warnings);
     });
@@ -92,8 +94,9 @@ Examples:
  * handling and health checks are set up before it.
  */
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
-  // Node.js sizes its thread pool at the first asynchronous file operation, so the variable must be
-  // set before any. In older versions of Node.js, even loading a module is such an operation.
+  // Node.js sizes its thread pool at the first asynchronous file operation, so the variable is set
+  // first. In older versions of Node.js, even loading a module is such an operation. `chooseCount`
+  // keeps a value that the operator has set.
   process.env['UV_THREADPOOL_SIZE'] = chooseCount('UV_THREADPOOL_SIZE', config.memory.threads);
   const stopSignal = new Promise<NodeJS.Signals>((resolve) => {
     // A second signal changes nothing: the shutdown is in progress, and takes at most `graceMs`.

@@ -21,8 +21,10 @@ export const COUNTER_ROUTE: HttpRoute = defineRoute({
   response: v.object({ value: JSON_INTEGER }),
   async handle(kv, parameters, call) {
     const { key, delta, ttl: ttlMs } = parameters;
+    // With an Idempotency-Key, a marker key stores the result, so that a repeat adds nothing.
     const marker = markerOf(kv, parameters, call);
     if (marker === undefined) {
+      // `writePhases` keeps the addition from overlapping with plain writes of the key.
       const add = (kvInPhase: typeof kv) => kvInPhase.counter(key).add(delta, { ttlMs });
       return { value: await call.context.writePhases.run(kv, key, 'LINEARIZABLE', add) };
     }
@@ -30,6 +32,7 @@ export const COUNTER_ROUTE: HttpRoute = defineRoute({
     return marker.transact(async (tx) => {
       const counters = tx.in(kv.withCodec(counterCodec));
       const value = applyDelta(await counters.get(key), delta);
+      // The value is undefined if 0 was added to an absent counter, which is then not created.
       if (value !== undefined) counters.put(key, value, { keepTtl: true, ttlMs });
       return { value: value ?? 0 };
     });

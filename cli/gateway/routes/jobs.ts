@@ -1,4 +1,8 @@
 // The routes that add jobs and run them. They share queues with the SDK's workers.
+//
+// A worker claims a job for the time of a lease, and gets a *receipt*, which it passes back to
+// extend or finish the job. A request with an Idempotency-Key commits together with a *marker*: a
+// key that stores the result for any repeat of the request.
 
 import * as v from 'valibot';
 import {
@@ -65,6 +69,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       const { name, namespace, id, delay: delayMs, keepId: keepIdMs } = parameters;
       if (keepIdMs !== undefined && id === undefined)
         throw invalidArgument('keepId', 'requires id');
+      // The job's other fields take up to `BOOKKEEPING_BYTES` of the stored value.
       const body = await call.readBody(
         viewOf(kv).connection.limits.maxValueBytes - BOOKKEEPING_BYTES,
       );
@@ -99,6 +104,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       const { lease: leaseMs, wait: waitMs, retries, backoff: backoffMs } = parameters;
       if ('idempotency-key' in call.incoming.headers)
         throw invalidArgument('idempotency-key', 'is not supported: each claim takes another job');
+      // Counts the request among those that may wait. The signal ends the wait early.
       const signal = call.admitAsLong();
       // Concurrent claims share their reads of the queue. They use the client without this
       // request's trace, because a shared read must not appear in the trace of one claim.
@@ -109,10 +115,12 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
         retries,
         backoffMs,
         signal,
+        // Reserves memory for the response first, so that an overloaded gateway claims no job.
         reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
         release: () => call.releaseBytes(),
       });
       if (job === undefined) {
+        // The wait has ended because the token lost its rights.
         if (signal.reason instanceof HttpError) throw signal.reason;
         call.status = 204;
         return undefined;
@@ -162,6 +170,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
   }),
 ];
 
+/** Returns the SDK's internal access to the keys in which a queue stores its jobs. */
 function getQueueKeys(
   kv: Kv<Uint8Array>,
   { name, namespace }: { name: string; namespace?: string | undefined },

@@ -1,4 +1,7 @@
 // The routes that read, write and list keys.
+//
+// A conditional write with an Idempotency-Key commits together with a *marker*: a key that stores
+// the result for any repeat of the request.
 
 import * as v from 'valibot';
 import { viewOf } from '../../../src/client/internal.js';
@@ -49,7 +52,7 @@ const WRITE_PARAMETERS = {
 const formatCursor = (lastKey: Uint8Array): string =>
   `1.${Buffer.from(lastKey).toString('base64url')}`;
 const CURSOR = parameter('the cursor of the previous page', (text) => {
-  const lastKey = Buffer.from(text.slice(2), 'base64url');
+  const lastKey = Buffer.from(text.slice('1.'.length), 'base64url');
   return text === '' || formatCursor(lastKey) === text ? lastKey : undefined;
 });
 
@@ -149,6 +152,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
             entries: page.map(entryView),
             cursor: formatCursor(last.key),
           };
+        // Throws if the gateway is buffering too many bytes.
         call.reserve(bytes);
         page.push(entry);
       }
@@ -191,6 +195,7 @@ async function write(
     'if-none-match': ifAbsent,
   } = parameters;
   const { writePhases } = call.context;
+  // `writePhases` keeps the key's plain writes from overlapping with its LINEARIZABLE writes.
   if (!version && !ifAbsent)
     return writePhases.run(kv, key, consistency, (kvInPhase) =>
       value

@@ -1,4 +1,6 @@
-// The routes for locks. They use the same keys as SDK clients do.
+// The routes for locks. They use the same keys as SDK clients do. `as` is the name under which a
+// holder appears to others, and `token` is the lock's fencing token. The HTTP client must renew its
+// lock itself.
 
 import * as v from 'valibot';
 import {
@@ -45,6 +47,7 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
       if (holder === undefined) return { held: false };
       const { as, token, expiresAtMs } = holder;
       const version = parseVersion(token);
+      // The token is the version of the write that acquired the lock, so it includes that time.
       const acquiredAt = version && writtenAt(version);
       return { held: true, as, token, acquiredAt, expiresAt: formatIsoTime(expiresAtMs) };
     },
@@ -64,6 +67,8 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
     response: LOCK,
     statuses: { 409: 'HELD: another client holds the lock.' },
     async handle(kv, { name, namespace, ttl: ttlMs, wait: waitMs, as }, call) {
+      // A wait has its own limit on requests in flight. The signal fires if the client disconnects,
+      // the gateway shuts down, or the client loses its rights (with an HttpError as the reason).
       const signal = waitMs > 0 ? call.admitAsLong() : undefined;
       try {
         return await getLeases(kv, namespace).acquireRemote(name, { ttlMs, waitMs, as, signal });

@@ -1,4 +1,4 @@
-// What several routes need.
+// The body parser and the errors that several of the gateway's routes share.
 
 import { invalidArgument, messageOf } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
@@ -15,6 +15,7 @@ export function parseJsonBody(body: Buffer): unknown {
   } catch (error) {
     throw invalidArgument('body', `must be JSON: ${messageOf(error)}`);
   }
+  // Throws for a number that JavaScript may have rounded.
   return rejectLargeNumbers('body', value);
 }
 

@@ -13,7 +13,8 @@ import { BYTES, ENTRY } from '../schemas.js';
 const MAX_VALUES_BYTES = 4 * 1024 * 1024;
 /**
  * Limits how many keys one identity reads at once. The sizes of the values are unknown until they
- * arrive, so the window's `bytes` count keys instead.
+ * arrive, so the window's `bytes` count keys instead. There is room for two snapshots of the
+ * maximum size. Each identity has its own connection, and so its own window.
  */
 const getWindow = perConnection(
   () => new Window({ calls: Infinity, bytes: 2 * MAX_TRANSACTION_KEYS }),
@@ -40,6 +41,7 @@ export const SNAPSHOT_ROUTE: HttpRoute = defineRoute({
           advice: 'Read fewer keys at once.',
         },
       );
+    // Throws if the gateway is buffering too many bytes.
     call.reserve(bytes);
     return { entries: entries.map(entryView) };
   },
@@ -54,6 +56,7 @@ async function readWithPermit<T>(
   const { connection, profile } = viewOf(kv);
   const window = getWindow(connection);
   const nowMs = connection.nowMs();
+  // The arguments are the start time and the deadline.
   const permit = new Permit(nowMs, nowMs + profile.read.timeoutMs);
   permit.bytes = keyCount;
   window.enter(permit, nowMs);

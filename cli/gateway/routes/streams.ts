@@ -42,6 +42,8 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
       const events = parseJsonBody(body);
       if (!Array.isArray(events)) throw invalidArgument('body', 'must be a JSON array of events');
       const stream = inNamespace(kv, namespace).stream(name);
+      // With an Idempotency-Key, the append commits together with a marker key, which stores the
+      // result for any repeat of the request.
       const marker = markerOf(kv, parameters, call, body);
       if (marker === undefined) {
         const { appended, length } = await stream.append(events, { expected });
@@ -50,6 +52,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
       }
       const transaction = kv.transaction();
       const getAppended = appendEvents(transaction, stream, events, expected);
+      // The callbacks give the result of a commit, and the error for a failed condition.
       const { result } = await marker.commit(
         transaction,
         () => ({ length: getAppended().length }),
@@ -88,6 +91,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
           bytes += Buffer.byteLength(JSON.stringify(next.event));
           if (events.length === limit || (events.length > 0 && bytes > MAX_PAGE_BYTES))
             return { events, next: next.position, cursor: events.at(-1)?.cursor };
+          // Throws if the gateway is buffering too many bytes.
           call.reserve(bytes);
           events.push(next);
         }
@@ -97,7 +101,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
         if (!(error instanceof StreamTrimmedError)) throw error;
         throw new HttpError('TRIMMED', error.message, { oldest: error.oldest });
       }
-      // A poller that lost its cursor on an empty page would start over.
+      // An empty page returns the request's own cursor, or a polling client would start over.
       return { events, cursor: events.at(-1)?.cursor ?? cursor };
     },
   }),

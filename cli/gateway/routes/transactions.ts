@@ -55,6 +55,8 @@ export const TRANSACTION_ROUTE: HttpRoute = defineRoute({
         ? wrongLengthError(conflict.stream, conflict.length)
         : conditionError(409, failure.key, failure);
     };
+    // With an Idempotency-Key, the transaction also writes a marker key, which stores the result
+    // for any repeat of the request.
     const marker = markerOf(kv, parameters, call, body);
     if (marker !== undefined) {
       const { result, version } = await marker.commit(transaction, () => parsed.effects, toError);

@@ -11,7 +11,7 @@ import { HttpError } from '../problem.js';
 import { defineRoute, EVENTS_TYPE, type HttpRoute } from '../route.js';
 import { BYTES, FLAG, parameter } from '../schemas.js';
 
-/** While the cluster is unreachable, comments keep the connection from timing out. */
+/** While there are no events, empty comment lines (`:`) keep the connection from timing out. */
 const HEARTBEAT_MS = 5_000;
 /** How long an `EventSource` waits before it reconnects. */
 const RECONNECT_MS = 1_000;
@@ -42,6 +42,9 @@ export const WATCH_ROUTE: HttpRoute = defineRoute({
   response: EVENTS_TYPE,
   async handle(kv, { prefix, all, 'last-event-id': token }, call) {
     if (call.incoming.method === 'HEAD') return undefined;
+    // Watches have their own limit on requests in flight. The signal fires if the client
+    // disconnects, the gateway shuts down, or the client loses its rights (with an HttpError as the
+    // reason).
     const signal = call.admitAsLong();
     const from = token || (all ? 'everything' : 'now');
     // An event id advances only after a whole page of changes. A client whose connections are too
@@ -52,6 +55,7 @@ export const WATCH_ROUTE: HttpRoute = defineRoute({
       await sendEvents(changes as AsyncIterable<Change<Uint8Array>>, call, signal);
       return undefined;
     } catch (error) {
+      // An error about `from` means that the SDK has rejected the resume token.
       if (!(error instanceof KvError && error.field === 'from')) throw error;
       throw invalidArgument(
         'last-event-id',
@@ -89,6 +93,7 @@ async function sendEvents(
   } catch (error) {
     const cause: unknown = signal.aborted ? signal.reason : error;
     // A shutdown always ends in status 200, because an `EventSource` gives up after any other.
+    // Sending a comment line starts the response if necessary.
     if (signal.aborted && !(cause instanceof HttpError)) send(':\n');
     else if (outgoing.headersSent) send(formatEvent('problem', call.report(cause)));
     else throw cause;

@@ -19,6 +19,8 @@ import {
   type TableColumn,
 } from './components.js';
 
+const RUNNING_POLL_MS = 400;
+const IDLE_POLL_MS = 1_000;
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
 const NO_NODE_FAILURE = {
   code: 'UNAVAILABLE',
@@ -28,6 +30,10 @@ const NO_NODE_FAILURE = {
 /** The column titles for the delays between a write and the read that checks it. */
 const DELAY_TITLES = ['Stale at 0 ms', '1 ms', '10 ms', '100 ms'];
 
+/**
+ * Each column is a title, a function that renders the cell, and optional CSS classes. `overlaps`
+ * says that every read quorum includes a replica that acknowledged the write.
+ */
 const COLUMNS: readonly TableColumn<LevelPair>[] = [
   // Each write level is shown only in its first row, which reads at ONE. `ditto` hides the rest.
   ['Write', ({ write, read }) => <strong class={read === 'ONE' ? '' : 'ditto'}>{write}</strong>],
@@ -53,7 +59,11 @@ const COLUMNS: readonly TableColumn<LevelPair>[] = [
 ];
 
 export function ConsistencyView({ cluster }: ViewProps) {
-  const live = useLiveQuery('probe', {}, { everyMs: ({ isRunning }) => (isRunning ? 400 : 1_000) });
+  const live = useLiveQuery(
+    'probe',
+    {},
+    { everyMs: ({ isRunning }) => (isRunning ? RUNNING_POLL_MS : IDLE_POLL_MS) },
+  );
   const { act, isBusy, failure: actionFailure } = useAction();
   const [duration, setDuration] = useState('10 s');
   const isRunning = live.data?.isRunning === true;

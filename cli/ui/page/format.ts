@@ -8,6 +8,7 @@ export const NONE = '–';
 export const displayCount = (value?: number | null): string =>
   value === undefined || value === null ? NONE : formatCount(value);
 
+/** Formats a duration, with one decimal if it is below 100 ms. */
 export function displayMs(value?: number | null): string {
   if (value === undefined || value === null) return NONE;
   return Math.abs(value) < 100 ? formatMs(value) : `${formatCount(value)} ms`;

@@ -66,7 +66,9 @@ function Chart(props: (typeof CHARTS)[number] & { samples: readonly Partial<Samp
       <div class={`plot ${tone}`} ref={container} aria-hidden="true" />
       <p class="row muted">
         <span class="grow">
-          {hoveredMs ? displayTime(hoveredMs).slice(0, -4) : `last ${Math.round(spanMs / 1_000)} s`}
+          {hoveredMs
+            ? displayTime(hoveredMs).slice(0, -'.000'.length)
+            : `last ${Math.round(spanMs / 1_000)} s`}
         </span>
         {knownValues.length > 0 && <span>peak {format(Math.max(...knownValues))}</span>}
       </p>
@@ -80,6 +82,7 @@ function buildPlotOptions(
 ): uPlot.Options {
   // The color is read on every draw, so that the charts follow a switch between light and dark.
   const color = () => getComputedStyle(element).color;
+  // The line's color, at 12 % opacity.
   const fill = () => color().replace('rgb(', 'rgba(').replace(')', ', 0.12)');
   return {
     width: element.clientWidth,

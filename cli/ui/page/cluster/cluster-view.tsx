@@ -15,6 +15,7 @@ import { Topology } from './topology.js';
 
 const MAX_FINDINGS = 20;
 
+/** Each column is a title, a function that renders the cell, and an optional CSS class. */
 const TOLERANCE_COLUMNS: readonly TableColumn<ToleranceRow>[] = [
   ['Level', ({ level }) => <strong>{level}</strong>],
   ['From zone', ({ zones }) => zones, 'muted'],
@@ -26,6 +27,7 @@ const TOLERANCE_COLUMNS: readonly TableColumn<ToleranceRow>[] = [
 export function ClusterView({ cluster, params }: ViewProps) {
   const { nodes, findings, local, readOnly } = cluster;
   const selected = nodes.find(({ id }) => id === params.node) ?? nodes.at(-1);
+  // `local` is set only for the local development cluster.
   const canInjectFaults = local !== undefined && !readOnly;
   const zones = new Set(nodes.map(({ zone }) => zone)).size;
   const sizeSummary = `${formatItems(nodes.length, 'node')} in ${formatItems(zones, 'zone')}, ${formatItems(cluster.replication, 'replica')} of each key${cluster.keyGroups ? ', key groups' : ''}`;

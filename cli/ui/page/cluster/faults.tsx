@@ -32,6 +32,7 @@ function useFaults() {
 /** The cluster-wide controls: demo traffic, starting all nodes, and healing the network. */
 export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterOverview }) {
   const { act, button, errorToast } = useFaults();
+  // Whether the demo traffic is on.
   const isLoaded = local?.isLoaded === true;
   return (
     <div class="row">
@@ -54,6 +55,7 @@ export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterO
 export function NodeFaults({ node: { id: node, state, isResponding, faults } }: { node: NodeRow }) {
   const { inject, button, errorToast } = useFaults();
   const isPaused = state === 'paused';
+  // `unreachable` means that the process runs, but does not respond.
   const hasProcess = isResponding || isPaused || state === 'unreachable';
   const menu = (label: string, kind: 'delay' | 'skew', amounts: readonly number[]) => (
     <select

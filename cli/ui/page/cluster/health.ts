@@ -19,6 +19,7 @@ export function countPartitionsInState(
 export function clusterHealth(cluster: ClusterOverview): Health {
   const { nodes, findings } = cluster;
   if (!nodes.some(({ isResponding }) => isResponding)) return { tone: 'bad', label: 'Unreachable' };
+  // Findings are the problems that `kvctl doctor` reports. Those without `fails` are warnings.
   if (findings.some(({ fails }) => fails)) return { tone: 'bad', label: 'Degraded' };
   if (countPartitionsInState(cluster, 'differs') > 0) return { tone: 'warn', label: 'Healing' };
   return findings.length > 0
@@ -30,6 +31,7 @@ export function nodeHealth(node: NodeRow, allNodes: readonly NodeRow[]): Health 
   if (!node.isResponding) return { tone: 'bad', label: node.state };
   if (node.state !== 'serving') return { tone: 'warn', label: node.state };
   const others = allNodes.filter((other) => other !== node && other.state === 'serving');
+  // `links` has an entry for each member that the node can reach.
   const isIsolated = others.length > 0 && others.every(({ id }) => node.links[id] === undefined);
   return isIsolated ? { tone: 'warn', label: 'cut off' } : { tone: 'good', label: 'serving' };
 }

@@ -15,6 +15,10 @@ const ARROW_KEY_STEPS: Readonly<Record<string, number>> = {
   ArrowUp: -GRID_COLUMNS,
   ArrowDown: GRID_COLUMNS,
 };
+/**
+ * Each partition state and its label. `changing` means that the replicas differ, but writes in
+ * flight may explain that.
+ */
 const LEGEND = [
   ['equal', 'equal'],
   ['differs', 'differ'],
@@ -71,7 +75,10 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
 const formatNotCompared = (ids: readonly string[]) =>
   ids.length > 0 && `not compared: ${joinNames(ids)}`;
 
-/** Formats the comparison of a partition's replicas, as in `n1 = n2 ≠ n3`. */
+/**
+ * Formats the comparison of a partition's replicas, as in `n1 = n2 ≠ n3`. Each of the `groups`
+ * lists replicas with identical data. `notCompared` lists those that reported no digest.
+ */
 function describe({ groups, notCompared }: Partition): string {
   const compared = groups.map((ids) => ids.join(' = ')).join(' ≠ ');
   return [compared, formatNotCompared(notCompared)].filter(Boolean).join('; ');

@@ -8,8 +8,8 @@ import { StatusIcon, StatusBadge } from '../components.js';
 import { nodeHealth } from './health.js';
 
 /**
- * A cluster with more nodes, or with cells, is shown as a list instead of a ring. The list shows
- * only the links of the selected node.
+ * A cluster with more nodes, or with cells (groups of members that hold the same partitions), is
+ * shown as a list instead of a ring. The list shows only the links of the selected node.
  */
 const MAX_RING_NODES = 6;
 
@@ -30,6 +30,7 @@ export function Topology(props: Props) {
 /** Describes the link between two nodes. It is `gone` if either node does not respond. */
 function describeLink(a: NodeRow, b: NodeRow): { state: 'up' | 'cut' | 'gone'; label: string } {
   if (!a.isResponding || !b.isResponding) return { state: 'gone', label: '' };
+  // `links` has the round-trip time to each member that a node can reach.
   const [outboundMs, inboundMs] = [a.links[b.id], b.links[a.id]];
   if (outboundMs === undefined && inboundMs === undefined)
     return { state: 'cut', label: '✕ no link' };
@@ -114,8 +115,11 @@ function layOutRing(nodes: readonly NodeRow[]): PlacedNode[] {
   const rotationSteps = nodes.length % 2 === 0 ? -0.5 : 0;
   const angles = nodes.map((_, index) => (2 * Math.PI * (index + rotationSteps)) / nodes.length);
   const project = (trig: (angle: number) => number) => angles.map((angle) => -trig(angle));
-  const xs = scaleToPercent(project(Math.sin), nodes.length > 4 ? 13 : 21);
-  const ys = scaleToPercent(project(Math.cos), 16);
+  // The margins leave room for the nodes' boxes. A larger ring uses more of the width.
+  const xMarginPercent = nodes.length > 4 ? 13 : 21;
+  const yMarginPercent = 16;
+  const xs = scaleToPercent(project(Math.sin), xMarginPercent);
+  const ys = scaleToPercent(project(Math.cos), yMarginPercent);
   return nodes.map((node, index) => ({ node, x: xs[index] ?? 0, y: ys[index] ?? 0 }));
 }
 

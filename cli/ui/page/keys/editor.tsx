@@ -12,6 +12,9 @@ import { FailureNotice, SegmentedControl, handleSubmit } from '../components.js'
 import { fromHex, toHex, isJson, decodeUtf8, toBase64 } from './bytes.js';
 import { describeWriteGuarantee } from './request.js';
 
+/** A longer value gets a taller text area. */
+const SHORT_VALUE_BYTES = 200;
+
 /** A value that the page has loaded from the cluster. */
 export interface LoadedValue {
   /** The value's version and expiry, and whether it exists. */
@@ -119,7 +122,7 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
         <textarea
           class="mono"
           aria-label="Value to save"
-          rows={initial.bytes.length > 200 ? 10 : 3}
+          rows={initial.bytes.length > SHORT_VALUE_BYTES ? 10 : 3}
           spellcheck={false}
           value={draft.content}
           onInput={(event) => setDraft({ ...draft, content: event.currentTarget.value })}

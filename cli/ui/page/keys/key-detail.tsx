@@ -71,6 +71,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
   // The copy with the highest version, which may be a tombstone or an expired value.
   const winner = query.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
+  // `seen` identifies what the user is looking at: whether the key exists, and its version.
   const absentValue = {
     seen: { found: false, version: winner?.version?.text },
     bytes: new Uint8Array(),

@@ -14,8 +14,9 @@ const JUST_WRITTEN_MS = 2_000;
 const msUntilRefresh = ({ rows }: KeyPage) => msUntilExpiry(rows);
 
 export function KeyList({ cluster, params }: ViewProps) {
-  // `RouteParams` describes the parameters. An empty `from` is the first page, and an empty `via`
-  // lets any node list the keys.
+  // The URL's parameters: `from` is the page's first key, or empty for the first page. `via` is the
+  // node that lists the keys, or empty for any. `key` is the selected key. The links below also set
+  // or clear `new`, which opens the form for a new key, and `draft`, which prefills the editor.
   const { prefix = '', from = '', via = '' } = params;
   // A partition's fingerprint changes with its data, so any write reloads the list.
   const fingerprint = cluster.partitions.map((each) => each.fingerprint).join();

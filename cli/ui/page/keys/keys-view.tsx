@@ -17,6 +17,7 @@ export function KeysView({ cluster, params }: ViewProps) {
     key: KeyText;
     outcome: RequestResult | undefined;
   }>();
+  // The URL's parameters: `key` is the selected key, and `new` opens the form for a new key.
   const { key } = params;
   const renderDetail = () => {
     if (params.new && !cluster.readOnly) {
@@ -54,6 +55,7 @@ export function KeysView({ cluster, params }: ViewProps) {
   );
 }
 
+/** The editor starts from an absent key (`found: false`), so saving fails if the key exists. */
 function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: RequestResult) => void }) {
   const { cluster, params } = props;
   const [key, setKey] = useState(params.prefix ?? '');

@@ -95,6 +95,7 @@ function describeReplicaResult(
   { failure, via }: RequestResult,
 ): readonly [Tone, word: string, more?: string] {
   if (result === 'ok' || result === 'repaired') return ['good', result.replace('ok', 'responded')];
+  // The replica had not responded when the request ended.
   if (result === 'pending')
     return failure ? ['bad', 'no response'] : ['idle', 'response not needed'];
   if (result === 'not-asked')
