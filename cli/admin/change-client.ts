@@ -103,7 +103,8 @@ export class ChangeClient {
     };
     for (;;) {
       try {
-        const last = await this.fetchProgress(false, { onProgress });
+        const last = await this.fetchProgress(/* once */ false, { onProgress });
+        // The step `none` means that no change is in progress.
         if (last.listVersion >= listVersion && last.step === 'none') return last;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
@@ -147,6 +148,7 @@ export class ChangeClient {
         });
         return await withNode(endpoint, longTimeoutSettings, use);
       } catch (error) {
+        // If the call to an earlier endpoint may have taken effect, the error must say so.
         if (!(error instanceof KvError) || !error.retryable)
           throw markIfPartial(error, failure?.outcome === 'unknown');
         if (failure === undefined || rankFailure(error) > rankFailure(failure)) failure = error;

@@ -74,7 +74,7 @@ export async function refreshStatus(
 }
 
 /**
- * Returns how fast a counter grew between the node's two statuses, or undefined if either is
+ * Returns a counter's growth per second between the node's two statuses, or undefined if either is
  * missing.
  */
 export function computeCounterRate(

@@ -86,6 +86,7 @@ export function checkCopies(
   const responded = report.replicas.filter(hasReportedCopy);
   const copies = new Set(responded.map(fingerprintCopy));
   if (copies.size > 1) {
+    // `winner` lists the replicas that have the newest copy, separated by commas.
     const winners = new Set(report.winner.split(',').map((id) => id.trim()));
     const unrepairable = states
       .filter(({ node, refusesWrites }) => refusesWrites && !winners.has(node))

@@ -175,6 +175,7 @@ export class MemberSearch {
       each.endpoint.endsWith(`/${id}`),
     );
     const contactId = this.#findNodeInContactWith(id)?.report.nodeId;
+    // A node whose release cannot forward calls responds with INCOMPATIBLE.
     const isForwardingUnsupported = codeOf(forwarded) === 'INCOMPATIBLE';
     if (
       contactId !== undefined &&
@@ -191,6 +192,7 @@ export class MemberSearch {
       (node) => node.endpoint === addresses.get(node.report.nodeId),
     );
     const observer = this.#directResponses[0]?.report;
+    // `NO_ADDRESS` is the placeholder for an unknown address.
     const isDirectFailureMeaningful = canUseMemberAddresses && address !== NO_ADDRESS;
     if (isDirectFailureMeaningful || observer === undefined) return direct;
     const link = observer.peers.find(({ nodeId }) => nodeId === id);

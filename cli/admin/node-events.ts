@@ -31,7 +31,8 @@ export async function readEvents(
   const responses = await queryAllNodes(settings, status, async (client, id) => {
     const cachedEvents = cache.get(writerByNode.get(id)) ?? [];
     const lastSequence = cachedEvents.at(-1)?.sequence ?? 0;
-    // Nodes of earlier releases ignore the argument and send all their lines, so filter here too.
+    // Each event has a sequence number. Nodes of earlier releases ignore `lastSequence` and send
+    // all their events, so filter here too.
     const newEvents = (await client.events(lastSequence)).events.filter(
       ({ sequence }) => sequence > lastSequence,
     );

@@ -1,5 +1,5 @@
 // Turns unreachable or non-serving nodes into the failure with which a status command exits after
-// printing its results.
+// printing its results. A node's `report` is its status, or undefined if it did not respond.
 
 import { unavailableError, type CommandFailure } from '../output/failure.js';
 import { chooseUnreachableAdvice, type NodeReport } from './node-reports.js';

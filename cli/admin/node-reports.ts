@@ -15,7 +15,10 @@ import { MemberSearch, toFailedResponse, type NodeReport } from './member-search
 import { numberColumn, type Column } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
 
-/** After an incomplete response, how long to wait for a better one. */
+/**
+ * After an incomplete response, how long to wait for a better one. The wait never exceeds a quarter
+ * of the request timeout.
+ */
 const BETTER_RESPONSE_WAIT_MS = 300;
 
 export type { NodeReport };
@@ -191,9 +194,10 @@ export async function fetchClusterStatus(
 }
 
 /**
- * Fetches the status of a node, given by id or `HOST:PORT`. Throws if the node does not respond. In
- * the result, `address` is the node's address in the member list. `through` is set if kvctl reached
- * a node given by id by way of a different address.
+ * Fetches the status of a node, given by id or `HOST:PORT`. Throws if the node does not respond.
+ * The result has three addresses: `address` is the one in the member list, and `endpoint` is the
+ * one that the user gave, or else `address`. `through` is the one that kvctl actually called, and
+ * is set only if it is not `endpoint`.
  */
 export async function fetchNodeStatus(name: string, settings: Settings) {
   if (name.includes(':')) {
@@ -224,8 +228,9 @@ const OUT_OF_REACH_ADVICE =
  */
 export function chooseUnreachableAdvice(nodes: readonly NodeReport[], advice: string): string {
   const unreachable = nodes.filter(({ report }) => report === undefined);
-  const isHealthy = unreachable.length > 0 && unreachable.every(({ isOutOfReach }) => isOutOfReach);
-  return isHealthy ? OUT_OF_REACH_ADVICE : advice;
+  const isOnlyKvctlCutOff =
+    unreachable.length > 0 && unreachable.every(({ isOutOfReach }) => isOutOfReach);
+  return isOnlyKvctlCutOff ? OUT_OF_REACH_ADVICE : advice;
 }
 
 /**

@@ -23,7 +23,8 @@ export function msSinceLastPing({ report }: WithReport, peerId: string): number 
 }
 
 /**
- * Caches `listReachablePeers` per report, because it is called for every pair of up to 100 nodes.
+ * Caches the result of `listReachablePeers` per report, because `reaches` is called for every pair
+ * of up to 100 nodes.
  */
 const reachableCache = new WeakMap<object, ReadonlySet<string>>();
 

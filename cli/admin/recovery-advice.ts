@@ -86,7 +86,8 @@ export function checkStaleCopies(status: ClusterStatus): Finding[] {
       : 'For a staging cluster, give every copy --members with the new addresses.';
     return { ...finding, fails: true, advice: `${finding.advice} ${nextStep}` };
   });
-  // If both sources report the same copy, the later finding, which has more advice, wins.
+  // If both lists have the same copy, the map keeps the finding from `respondedToKvctl`, which has
+  // more advice.
   return [
     ...new Map(
       [...reportedByMembers, ...respondedToKvctl].map((each) => [each.sentence, each]),

@@ -38,6 +38,7 @@ export async function repairAll(
       client.repair({
         onProgress: ({ copied }) => progress.update(copiedBefore + copied),
         onPeer(result) {
+          // Records that were copied from the peer, and to the peer.
           copiedBefore += result.pulled + result.pushed;
           rows.push({ node, unreachable: false, ...result });
         },

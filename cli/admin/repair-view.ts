@@ -1,5 +1,5 @@
 // Formats a node's hinted handoff and anti-entropy state for `kvctl cluster status` and the other
-// commands that show it.
+// commands that show it. Here, a round is one anti-entropy comparison with a peer.
 
 import type {
   HintsReport,
@@ -106,6 +106,7 @@ export function formatRepairRound({
   if (result === 'never') return `${peer} never`;
   const ago = `${formatDuration(agoMs)} ago`;
   if (result === 'equal') return `${peer} equal ${ago}`;
+  // The replicas differed, and were repaired.
   if (result === 'mended') {
     return `${peer} repaired ${formatItems(keys, 'key')} (${formatBytes(bytes)}) ${ago}`;
   }

@@ -45,8 +45,8 @@ export async function fetchSlowRequests(
     ...(await client.slow()),
     ...(withoutLog ? { events: [] } : await client.events()),
   }));
-  // Adds the related commit and log events. A request has waited for the last replica to respond
-  // or, if it failed, for the replicas that did not respond.
+  // Adds the related commit and log events. `waitedFor` names the replica that responded last or,
+  // if the request failed, the replicas that did not respond.
   const addRelatedActivity = (request: LoggedRequest & { through: string }): SlowRequestRow => {
     const { through, waitedFor, tookMs } = request;
     // Each node logs times by its own clock. `toClusterTime` makes them comparable.
@@ -106,10 +106,13 @@ export function formatSlowRequestDetails({
   const parts = code === 'OK' ? [] : [code, ...replicas];
   if (commit !== undefined) {
     const { tookMs, lookupMs, syncMs, writes } = commit;
+    // A commit waits in a queue, looks up the stored versions of its keys, and syncs its writes.
     const phases = { sync: syncMs, lookup: lookupMs, queue: tookMs - lookupMs - syncMs };
     for (const [phase, ms] of Object.entries(phases)) {
+      // A twentieth is 5%.
       if (ms > tookMs / 20) parts.push(`${phase} ${formatMs(ms)}`);
     }
+    // `writes` includes the request's own.
     if (writes > 1) parts.push(`with ${formatItems(writes - 1, 'other write')}`);
   }
   if (traceId !== '') parts.push(`trace ${traceId}`);

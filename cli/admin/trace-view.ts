@@ -39,7 +39,7 @@ export function placeSpans(spans: readonly Span[]): { rows: PlacedSpan[]; wholeM
   return { rows, wholeMs };
 }
 
-/** Draws spans as a tree with bars. Unless `all` is set, short phases are left out. */
+/** Draws spans as a tree with bars. Unless `all` is set, short internal spans are left out. */
 export function renderTrace(spans: readonly Span[], all: boolean): string {
   const { rows, wholeMs } = placeSpans(spans);
   // `|| 0` replaces the NaN that results from a trace of zero duration.

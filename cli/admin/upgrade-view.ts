@@ -35,6 +35,7 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   const conditionText =
     unreachable.length === 0 ? '' : ` when ${joinIds(unreachable)} can be reached`;
   if (olderNodes.length > 0) {
+    // `listMissing(have, wanted)` returns the features in `wanted` that are not in `have`.
     const lacking = listMissing(commonFeatures, allFeatures).join(', ');
     const dataNeedsNewRelease = listMissing(commonFeatures, needs).length > 0;
     const noDowngradeText = dataNeedsNewRelease ? ' A downgrade is no longer possible.' : '';

@@ -62,8 +62,7 @@ export function computeVerdict(status: ClusterStatus): string {
       : listNodesInContactWith(status, id).length > 0;
   const serving = new Set(idsOf(status.nodes.filter(serves)));
   const replicaIdSets = listReplicaIdSets(status);
-  // For one partition's replicas: tries each node as the coordinator, and returns the highest
-  // number of serving replicas that one of them reaches.
+  // Returns how many of one partition's serving replicas the best-connected coordinator reaches.
   const countReachableReplicas = (ids: string[]): number => {
     const usable = ids.filter((id) => serving.has(id));
     let max = 0;

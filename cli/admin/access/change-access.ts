@@ -1,5 +1,6 @@
 // Changes the access record. `kvctl role` and `kvctl revoke` update the record by compare-and-set,
-// and then poll every node until the new version is in force there.
+// and then poll every node until the new version is in force there. An identity is the TLS
+// certificate of a node or client. Revoking a name rejects the certificates issued to it so far.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
@@ -211,6 +212,7 @@ export function waitUntilInForce(
   const revokesSelf = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
   return withNode(endpoint, settings, async (node) => {
     for (;;) {
+      // The reason that applies if the node responds, but still has an older version.
       let reason = 'it has not read the change, or cannot write it to its disk';
       try {
         const { nodeId, access } = await node.status();

@@ -26,7 +26,8 @@ export function listEssentialCertificates(
   { identity }: Pick<Settings, 'identity'>,
 ): Map<string, number> {
   const issuedAtMs = new Map<string, number>();
-  // The peer lists also name nodes that are not in `nodes`. The second loop fills in known times.
+  // A node's list of peers may name nodes that are not in `nodes`, so all peers are entered first,
+  // with an unknown time. The second loop fills in the known times.
   for (const { nodeId } of nodes.flatMap(({ report }) => report?.peers ?? []))
     issuedAtMs.set(nodeId, UNKNOWN_ISSUE_TIME);
   for (const { id, report } of nodes)

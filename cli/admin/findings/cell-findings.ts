@@ -1,6 +1,7 @@
 // Describes cells that are not whole, for `doctor` and for the preview of a membership change.
 // Cells are whole if all replicas of each partition are in one cell. That needs every member in a
-// cell, and every cell with one member per replica, spread evenly over the zones.
+// cell, and every cell with one member per replica, spread evenly over the zones. A roster is the
+// members plus the replication factor.
 
 import {
   cellOf,
@@ -21,14 +22,18 @@ export function checkCells({ cluster }: ClusterStatus): Finding[] {
     members: cluster.members,
     replication: cluster.replicationFactor,
   });
+  // `trouble` is the problem's code. `node` is empty, because no single node is at fault.
   return problem ? [{ trouble: 'cell-not-whole', node: '', ...problem }] : [];
 }
 
 /** Returns the problem that must be fixed first, or undefined if there is none. */
 export function findCellProblem(roster: Roster): Pick<Finding, 'sentence' | 'advice'> | undefined {
   const placement = createPlacement(roster.members, roster.replication);
+  // `replicas` is the number of replicas per partition. `preference` lists each partition's
+  // replicas, as indexes into `members`.
   const { members, replicas, preference } = placement;
   const cells = listCells(members);
+  // If every member holds every partition, cells make no difference.
   if (cells.length === 0 || members.length === replicas) return undefined;
   const outside = idsOf(members.filter((member) => cellOf(member) === undefined));
   if (outside.length > 0) {

@@ -51,8 +51,9 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   const nodeRules = [checkState, checkClock, checkHints, checkReplicaSync, checkCertificates];
   const linkFindings = [...checkLinks(status)];
   // A stale copy is a process that runs on an old data folder of a member, and that the cluster
-  // refuses. A stale copy reports `NO_ADDRESS` for the other members. If only stale copies respond,
-  // kvctl has never called those members, so it must not report them as down.
+  // refuses. Its member list has the placeholder `NO_ADDRESS` in place of the other members'
+  // addresses. If only stale copies respond, kvctl has never called those members, so it must not
+  // report them as down.
   const hidesAddresses =
     listResponding(status).length > 0 && listResponding(status).every(isStaleCopy);
   const unreachable = status.nodes.filter(
@@ -124,15 +125,16 @@ function diagnoseUnreachable(
       `Run kvctl cert check. If the certificate of ${id} has expired or is from another CA, give it a file from kvctl cert renew.`,
     );
   }
-  const isRefused = reason.includes('connection refused');
-  const ifRunning = isRefused
+  const isConnectionRefused = reason.includes('connection refused');
+  // The node may be running, but listen only on a loopback address.
+  const adviceIfRunning = isConnectionRefused
     ? suggestLoopbackCause(findDialedAddress(status, id) ?? address)
     : undefined;
   if (address === NO_ADDRESS && connectedPeers.length === 0) {
     return buildFinding(
       'wrong-address',
       `${id} cannot be found (${reason}).`,
-      `${ifRunning ? `${ifRunning} Otherwise, if` : 'If'} ${id} belongs to this cluster, start it, and list its address in --members.`,
+      `${adviceIfRunning ? `${adviceIfRunning} Otherwise, if` : 'If'} ${id} belongs to this cluster, start it, and list its address in --members.`,
     );
   }
   if (connectedPeers.length > 0) {
@@ -142,12 +144,12 @@ function diagnoseUnreachable(
       'If its log says that too many files are open, raise LimitNOFILE. Otherwise, check its disk and the network path to it.',
     );
   }
-  if (!isOutOfReach && isRefused) {
+  if (!isOutOfReach && isConnectionRefused) {
     return buildFinding(
       'node-down',
-      `${id} is not running${ifRunning ? ', or listens elsewhere' : ''}: ${address} refuses connections.`,
+      `${id} is not running${adviceIfRunning ? ', or listens elsewhere' : ''}: ${address} refuses connections.`,
       appendRescueAdvice(
-        `${ifRunning ? `${ifRunning} Otherwise, start` : 'Start'} it. Its log says why it stopped.`,
+        `${adviceIfRunning ? `${adviceIfRunning} Otherwise, start` : 'Start'} it. Its log says why it stopped.`,
         status,
       ),
     );
@@ -212,6 +214,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
   const isRebuildingWithCorruption =
     report.state === 'refilling' &&
     listResponding(status).some((each) => each.report.repair.corruptKeys > 0);
+  // Set if other members reject the node because its release is too old.
   const rejection = explainRejection(node, status.nodes);
   if (report.conditions?.folderGone) {
     yield {

@@ -73,7 +73,9 @@ export function describeTradeOffs(status: ClusterStatus): string[] {
     .map(({ sentence }) => sentence);
 }
 
-/** Warns of probable mistakes in the planned layout, and of whatever it makes worse. */
+/**
+ * Warns of probable mistakes in the planned layout, and of each goal that the change makes worse.
+ */
 export function listLayoutWarnings(status: ClusterStatus, planned: Placement): string[] {
   const [before, after] = [reportTolerance(buildPlacement(status)), reportTolerance(planned)];
   // A cluster of two regions (self-sufficient zones) cannot keep QUORUM if it loses one, and its

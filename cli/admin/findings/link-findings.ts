@@ -64,7 +64,8 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
           advice: `If ${peer.id} has moved, start ${node.id} with that address in --members or --seeds.`,
         };
       } else if (!reaches(node, peer.id)) {
-        // Only a missing link between two serving nodes counts as a cut.
+        // `node` has no working connection to `peer`. That counts as a cut only if both are
+        // serving.
         if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);

@@ -20,6 +20,8 @@ import {
 import { canWrite, findUnlockFailure, RESTART_WAIT_TEXT } from '../stuck-transactions.js';
 import { isDiskHung, type Finding } from '../verdict.js';
 
+const MIB = 2 ** 20;
+
 /**
  * A disk is slow if a sync takes this many times the mean sync time of the cluster's fastest disk.
  */
@@ -46,7 +48,8 @@ const HOT_KEY_MIN_SHARE = 0.15;
 const HOT_KEY_MIN_SAMPLES = 50;
 /**
  * A disk is reported if less than this share of its bytes or inodes is free. It is also reported if
- * its free bytes are less than twice the node's reserve.
+ * its free bytes are less than twice the reserve, the free space at which the node stops accepting
+ * new data.
  */
 const MIN_FREE_DISK_SHARE = 0.1;
 /** Open files and memory use are reported above these shares of their limits. */
@@ -132,6 +135,7 @@ function* checkStalls(
   slowSyncMs: number,
 ): Iterable<NodeFinding> {
   const { id } = node;
+  // A pause of the event loop prolongs a commit too, and is not the disk's fault.
   const isCommitSlow = disk.committingMs > LONG_COMMIT_MS + loop.worstMs;
   const syncMs = isCommitSlow
     ? disk.committingMs
@@ -234,8 +238,10 @@ function* checkMemorySetting(
     };
   }
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
+  // Two things need memory: LevelDB's block indexes and filters (`tableMemoryBytes`), and the
+  // node's own index of keys, which has room for `indexCapacity` keys.
   const { memorySettingBytes, tableMemoryBytes, indexCapacity } = resources;
-  const advice = `Start it with --memory ${memoryForStore(records, tableMemoryBytes) / 2 ** 20}MiB, and give its container twice as much.`;
+  const advice = `Start it with --memory ${memoryForStore(records, tableMemoryBytes) / MIB}MiB, and give its container twice as much.`;
   const isIndexFull = indexCapacity > 0 && records > indexCapacity;
   if (tableMemoryBytes > 0 && isTooSmall(planMemory(memorySettingBytes), tableMemoryBytes)) {
     yield {

@@ -1,6 +1,7 @@
 // The rules of `kvctl doctor` for a node that listens only on a loopback address, because its host
-// name resolves to that address on its own machine. The node can report the problem only to a kvctl
-// on the same machine. From any other machine, the node seems not to be running.
+// name resolves to that address on its own machine. A kvctl on that machine reaches the node, and
+// reads the problem from its status (`checkLoopback`). From any other machine, the node seems not
+// to be running, so kvctl can only suggest the cause (`suggestLoopbackCause`).
 
 import { isMachineName, parseHostPort } from '../../../src/core/cluster/host-port.js';
 import type { RespondingMember } from '../cluster-status.js';

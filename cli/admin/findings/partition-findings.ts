@@ -39,7 +39,10 @@ export function checkPartitionSizes(status: ClusterStatus): Finding[] {
   }));
 }
 
-/** While every node stores every key, a large partition is only worth a note. */
+/**
+ * Describes large partitions as notes instead of findings. That applies while every node stores
+ * every key, because a large partition then burdens all nodes equally.
+ */
 export function listPartitionNotes(status: ClusterStatus): string[] {
   if (isSharded(status)) return [];
   return listLargePartitions(status).map(
@@ -87,7 +90,8 @@ function listLargePartitions(status: ClusterStatus): LargePartition[] {
     const replicas = status.nodes.filter(({ id }) => ids.includes(id));
     return { partition, keys, share: keys / total, replicas };
   });
-  // Missing counts would overstate the share of the other partitions.
+  // Report nothing unless each partition has a replica that sent its key count. Otherwise the total
+  // is too low, which overstates the shares.
   const isCounted = partitions.every(({ replicas }) =>
     replicas.some(({ report }) => report?.partitionKeys),
   );

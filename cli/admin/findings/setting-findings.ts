@@ -12,8 +12,8 @@ import { listResponding, type ClusterStatus, type RespondingMember } from '../cl
 import type { Finding } from '../verdict.js';
 
 /**
- * Rate limit rejections are reported for this long. They come in bursts, which a one-second sample
- * would often miss.
+ * Rate limit rejections are reported for this long. They come in bursts, which would often fall
+ * outside the one second between the two statuses that `doctor` fetches.
  */
 const RATE_LIMIT_WINDOW_MS = 60_000;
 
@@ -40,6 +40,7 @@ export function* checkSettings(status: ClusterStatus): Iterable<Finding> {
     yield* checkDangerousFlags(node, status);
     yield* checkRateLimits(node);
   }
+  // Outdated settings are left to `describeOutdatedSettings`.
   yield* checkIgnoredSettings(status, (setting) => !isOutdated(setting));
   for (const [setting, field, effect] of CLUSTER_WIDE_SETTINGS) {
     const values = nodes.flatMap(({ id, welcome }) =>

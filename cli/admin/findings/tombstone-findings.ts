@@ -21,12 +21,14 @@ export function* checkTombstoneGc(
   const replicaIdSets = listReplicaIdSets(status);
   for (const member of status.nodes) {
     const { id } = member;
+    // `fails` tells a failure from a warning, and `because` names the node that caused it.
     const isRootCause = otherFindings.some(
       ({ node, fails, because }) => node === id && fails && !because,
     );
     if (!isRootCause) continue;
     const coReplicaIds = new Set(replicaIdSets.filter((ids) => ids.includes(id)).flat());
     // A node is blocked if it shares a partition with the failed node, and cannot work with it.
+    // Either the failed node sent no status (`report`), or the two are not connected.
     const isBlocked = (node: ObservedMember): boolean => {
       if (node.id === id || !coReplicaIds.has(node.id)) return false;
       return member.report === undefined || !reaches(node, id);
@@ -47,6 +49,7 @@ export function* checkTombstoneGc(
     yield {
       trouble: 'gc-blocked',
       node: id,
+      // This lists the finding below the node's own failure.
       because: id,
       sentence: `${id} is blocking garbage collection: deleted and expired keys leave tombstones until it is back.${countText}`,
       advice: `Bring ${id} back, or replace it if it is gone for good (cluster/docs/recovery.md).`,

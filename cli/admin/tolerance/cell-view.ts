@@ -12,13 +12,16 @@ export function buildCellRows(status: ClusterStatus): CellRow[] {
   const replicaIdSets = listReplicaIdSets(status);
   return listCells(status.cluster.members).map((cell) => {
     const members = idsOf(cell.members);
-    const size = Math.max(members.length, status.cluster.replicationFactor);
-    const counts = members.map((id) => replicaIdSets.filter((ids) => ids.includes(id)).length);
-    const [fewest, most] = [Math.min(...counts), Math.max(...counts)];
+    // A complete cell has one member per replica, so a missing member partitionCounts as not serving.
+    const completeSize = Math.max(members.length, status.cluster.replicationFactor);
+    const partitionCounts = members.map(
+      (id) => replicaIdSets.filter((ids) => ids.includes(id)).length,
+    );
+    const [fewest, most] = [Math.min(...partitionCounts), Math.max(...partitionCounts)];
     return {
       name: cell.name,
       members,
-      serving: `${members.filter((id) => serving.includes(id)).length} of ${size}`,
+      serving: `${members.filter((id) => serving.includes(id)).length} of ${completeSize}`,
       partitions: fewest === most ? `${most}` : `${fewest} to ${most}`,
     };
   });

@@ -97,6 +97,7 @@ function computeUsableBytes(
   // Nodes before 0.4.0 keep no reserve.
   if (diskReservedBytes === 0) return diskFreeBytes;
   const { writeBufferBytes } = planMemory(memorySettingBytes);
+  // The reserve has two parts: space for a compaction, and a margin on top of that.
   const { compaction, headroom } = computeReserve(storeBytes + incomingBytes, writeBufferBytes);
   return Math.max(diskFreeBytes - compaction - headroom, 0);
 }

@@ -190,6 +190,7 @@ function describeLoss(
 ): string {
   const shareWithout = (ids: readonly string[]): number =>
     computeAvailableFraction(placement, ids, levelInZone);
+  // If each partition is within one cell, name the cells whose own down members make keys fail.
   const cells = (hasWholeCells(placement) ? listCells(placement.members) : [])
     .filter(
       ({ members }) =>

@@ -75,10 +75,13 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
 /** Describes the nodes for which `prepare-stop` is waiting, followed by advice. */
 export function describeWaitingStops(status: ClusterStatus): string[] {
   const lines = status.nodes.flatMap((node) => {
+    // `prepare-stop` normally states its reason in the node's status. Releases before 0.10.0 do
+    // not, and `UNSTATED_REASON` then stands in for it.
     let reason = node.report?.conditions?.stopWaitReason || UNSTATED_REASON;
     if (reason === UNSTATED_REASON) {
       if (intentOf(node) !== 'waiting') return [];
-      // The caller's options are unknown, so its check is repeated with the defaults.
+      // Work out the reason here. The options of that `prepare-stop` are unknown, so its check is
+      // repeated with the defaults.
       const { check } = decideTurn(status, node.id, { consistency: undefined, zone: undefined });
       if (check.answer !== 'yes') reason = check.reason;
     }

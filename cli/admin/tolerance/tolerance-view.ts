@@ -17,8 +17,9 @@ export function formatShare(share: number): string {
 }
 
 /**
- * Converts the report to rows of text. A value that differs from `before` is shown as `old -> new`.
- * Zones with equal values share a row.
+ * Converts the report `after` to rows of text. The preview of a membership change also passes the
+ * report from `before` the change, and a value that differs is then shown as `old -> new`. Zones
+ * with equal values share a row.
  */
 export function formatTolerance(after: readonly Tolerance[], before = after): ToleranceRow[] {
   const rows = new Map<string, { cells: Omit<ToleranceRow, 'zones'>; zones: Set<string> }>();
@@ -27,7 +28,7 @@ export function formatTolerance(after: readonly Tolerance[], before = after): To
       report.find((row) => row.level === level && row.zone === zone),
     );
     const format = (field: 'now' | 'afterNodeLoss' | 'afterZoneLoss'): string =>
-      // A zone without nodes serves nothing.
+      // A zone that is missing from one report has no nodes there, and so serves nothing.
       formatBeforeAfter(formatShare(from?.[field] ?? 0), formatShare(to?.[field] ?? 0));
     const cells = {
       level: level === 'QUORUM' ? 'QUORUM, LINEARIZABLE' : level,

@@ -67,9 +67,9 @@ export function findUnavailable(
   const brokenLinks: BrokenLinks = new Map(
     serving.map((node) => [node.id, new Set(idsOf(serving.filter((other) => isCut(node, other))))]),
   );
-  // If n1 is cut off from n2 and n3, there are two candidates: exclude {n2, n3}, or exclude {n1}.
-  // So each candidate starts from the nodes that one side cannot reach. Nodes on the same side have
-  // the same broken links, and the map removes those duplicates.
+  // Each candidate for exclusion starts as the set of nodes that some node cannot reach. If n1 is
+  // cut off from n2 and n3, the candidates are {n2, n3} and {n1}. Nodes on the same side of a cut
+  // yield the same set, and the map removes those duplicates.
   const unreachableBySide = new Map(
     [...brokenLinks.values()].map((peers) => [[...peers].join(), peers]),
   );

@@ -6,9 +6,9 @@ import { changeAccess, decodeStoredAccess } from '../../admin/access/change-acce
 import { KvCommand } from '../../options/kv-command.js';
 
 /**
- * Certificates record their start in whole seconds, and one issued in the second of the
- * revocation counts as revoked. The command waits this long, so that certificates issued after it
- * exits are valid.
+ * Certificates record their start in whole seconds, so one issued later in the second of the
+ * revocation counts as revoked too. The command waits this long, so that certificates issued after
+ * it exits are valid.
  */
 const NEXT_SECOND_MS = 1_000;
 

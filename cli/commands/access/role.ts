@@ -204,8 +204,12 @@ function loadCommand(): KvCommand {
     .option('--replace-revocations', 'also remove revocations that are not in the file')
     .option('--spare-members', 'skip revocations that could lock out a member or this command')
     .run(async (settings, file: string, options: LoadOptions) => {
+      // The second argument of `readEntireInput` is the maximum size of the file.
       const loaded = decodeAccess(
-        await readEntireInput(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
+        await readEntireInput(
+          openInput(file, /* missingInputMessage */ ''),
+          2 * DEFAULT_LIMITS.maxValueBytes,
+        ),
       );
       // The names whose revocation could lock out a member or this command. `edit` finds them, and
       // the warning at the end lists them.

@@ -1,5 +1,6 @@
 // Computes how `kvctl restore` merges a backup's roles and certificate revocations into the
-// cluster's access record.
+// cluster's access record. A revocation rejects all certificates of a name that start before a
+// given time.
 
 import { isDeepStrictEqual } from 'node:util';
 import type { AccessRecord } from '../../../src/core/access/access-record.js';

@@ -73,6 +73,7 @@ export class BackupFile {
     // Keys are never empty, so '' sorts before the first one.
     let previousKey = '';
     for await (const piece of this.#readPieces()) {
+      // A piece ends with a line break, so the last item of the split is empty.
       const texts = piece.toString().split('\n').slice(0, -1);
       const lines = texts.map((text) => {
         const line = parseLine(parseFields(text));
@@ -115,6 +116,7 @@ export class BackupFile {
         const line = findChecksumLine(unverified);
         if (line === undefined) break;
         const { lineStart, lineEnd } = line;
+        // Skip the leading line break.
         const piece = unverified.subarray(1, lineStart);
         // Only the first piece begins with the header.
         const headerBytes = checksumLine === undefined ? piece.indexOf(LF) + 1 : 0;
@@ -202,6 +204,7 @@ function parseLine({ key, value, version, expiresAt, deleted }: Fields): BackupL
   // of the key order.
   const isAscii = typeof key === 'string' && !NOT_ASCII.test(key);
   const latin1Key = isAscii ? key : toLatin1(jsonToBytes(key) ?? new Uint8Array(0));
+  // The line of a deleted key has neither a value nor a version.
   if (deleted === true) return { latin1Key, value: undefined, version: '', expiresAt: undefined };
   const isValid =
     (typeof value === 'string' || jsonToBytes(value) !== undefined) &&

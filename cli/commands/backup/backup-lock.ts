@@ -47,9 +47,11 @@ export async function lockBackupFolder(folder: string): Promise<AsyncDisposable 
  */
 async function createLockFile(folder: string, path: string): Promise<void> {
   const { uid, gid, mode } = await stat(folder);
-  const writers = mode & 0o222;
+  const writeBits = mode & 0o222;
   await using file = await open(path, 'wx');
-  // Each read bit is one position to the left of its write bit.
-  await file.chmod(writers | (writers << 1));
+  // Whoever may write to the folder may write and read the file. Each read bit is one position to
+  // the left of its write bit.
+  await file.chmod(writeBits | (writeBits << 1));
+  // Only root may change the owner. Otherwise change just the group: -1 keeps the owner.
   await file.chown(uid, gid).catch(() => file.chown(-1, gid));
 }

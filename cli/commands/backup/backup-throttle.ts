@@ -26,7 +26,10 @@ export class BackupThrottle {
   readonly #idleNodes = new Set<PolledNode>();
   #workingSinceMs: number | undefined;
 
-  /** With a `nodeCount` of 0, the backup never pauses. */
+  /**
+   * `nodeCount` is the number of nodes for which the caller runs `monitor`. With 0, the backup
+   * never pauses.
+   */
   constructor(
     private readonly nodeCount: number,
     private readonly time: Pick<Connection, 'nowMs' | 'pause'>,

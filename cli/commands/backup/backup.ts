@@ -184,6 +184,7 @@ function createBackupSource(
         timeoutMs: settings.timeoutMs,
         retryForMs: options.giveUp,
         signal,
+        // Fetching the next page early adds load, so it is done only in an idle cluster.
         mayReadAhead: () => throttle.isClusterIdle,
         onFirstRetry: ({ code, message }) => {
           progress.note(`${message}; trying again`);
@@ -201,6 +202,7 @@ function createBackupSource(
       );
       return snapshot;
     },
+    // `onKeys` reports the keys that are written, and `onChecked` those that are then verified.
     onChecked(keys) {
       progress.switchTo('checked', performance.now());
       progress.update(keys);

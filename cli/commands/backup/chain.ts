@@ -55,6 +55,7 @@ export async function openChain(folder: BackupFolder, last: string): Promise<Bac
     chain.unshift(file);
     const { after } = file.header;
     if (after === undefined) return chain;
+    // Names sort by time, and a file can build only on an earlier one.
     if (after >= name || !names.includes(after))
       throw damagedBackupError(after, `is missing, and ${name} builds on it`);
     name = after;
@@ -134,7 +135,8 @@ async function findFirstToKeep(
   onChecked?: (keys: number) => void,
 ): Promise<string | undefined> {
   const names = await listBackupNames(folder);
-  // The index in `names` at which each chain starts, except for the oldest.
+  // The index in `names` at which each chain starts. The oldest chain is left out, because nothing
+  // before it could be removed.
   const chainStarts = names.flatMap((name, index) =>
     index > 0 && name.includes('-full.') ? index : [],
   );

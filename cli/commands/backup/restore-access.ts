@@ -26,6 +26,11 @@ import { findSavedAccess, formatAccessCounts } from './saved-access.js';
 
 /** What a restore did with the roles and revocations. These are fields of its JSON output. */
 export interface AccessRestoreResult {
+  /**
+   * `partial`: a role or revocation was left out because it conflicts with the cluster. `skipped`:
+   * nothing was attempted, because of the options or because this is the cluster that was backed
+   * up.
+   */
   readonly access: 'restored' | 'partial' | 'skipped' | 'not-in-backup' | 'not-permitted';
   readonly revocations: {
     readonly added: readonly string[];
@@ -125,8 +130,8 @@ async function applyAccess(
   const current = await kv.get(ACCESS_KEY);
   // A cluster's `identity` is its random id, not a TLS identity. It is '' if it had none yet.
   const { identity: savedClusterId } = (chain.at(-1) as BackupFile).header;
-  // The cluster that was backed up has a newer access record than the backup. A role that it lacks
-  // was deleted on purpose, and must not come back.
+  // When restoring into the cluster that was backed up, its access record is newer than the
+  // backup's. A role that the record lacks was deleted on purpose, and must not come back.
   if (current !== undefined && savedClusterId !== '' && savedClusterId === kv.cluster().identity) {
     note('this is the cluster that was backed up, so it keeps its current roles and revocations');
     return resultWithoutRevocations('skipped');

@@ -22,7 +22,10 @@ const MAX_BATCH_KEYS = 256;
 const MAX_BATCH_BYTES = 1024 * 1024;
 const MAX_WRITE_BATCHES_IN_FLIGHT = 6;
 
-/** What to restore, into which cluster, and how. */
+/**
+ * What to restore, into which cluster, and how. The selection supplies the backup files (`chain`),
+ * and the key prefix in the backup (`from`) and in the cluster (`to`).
+ */
 export interface RestoreJob extends RestoreSelection {
   readonly kv: Kv<Uint8Array>;
   /**
@@ -91,13 +94,14 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     job.onKeys(keys);
   }
   // `--replace` deletes a key whose saved value has expired. Refuse if every key of the prefix has
-  // expired, or any key that was named with --key.
+  // expired, or any key that was named with --key (`job.keys`).
   const wouldOnlyDelete = job.keys === undefined ? expired.count === keys : expired.count > 0;
   if (wouldOnlyDelete && job.onConflict === 'replace') await throwIfSelectedKeysExist(job, expired);
   if (conflicts.count === 0) return keys;
   if (job.from !== job.to) throw conflicts.toError('otherPrefix');
   const { header } = job.chain.at(-1) as BackupFile;
-  // Only the cluster is compared: the copy of `header` has the same prefix.
+  // `isSameOrigin` compares cluster and prefix. Copying `header` makes the prefixes equal, so that
+  // only the cluster is compared.
   const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
   throw conflicts.toError(isSameCluster ? 'writtenAfterBackup' : 'otherCluster');
 }

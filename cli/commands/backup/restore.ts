@@ -71,6 +71,7 @@ interface RestoreOptions {
 }
 
 const MODES = ['replace', 'missing', 'list', 'check', 'print'];
+const LAST_MS_OF_SECOND = 999;
 const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d\d)$/;
 
 /**
@@ -162,7 +163,7 @@ export function parseSnapshotTime(text: string): number {
     throw new InvalidArgumentError('Specify a time with a time zone, such as 2026-12-18T16:00Z.');
   }
   const isWholeSecond = seconds !== undefined && !seconds.includes('.');
-  return isWholeSecond ? atMs + 999 : atMs;
+  return isWholeSecond ? atMs + LAST_MS_OF_SECOND : atMs;
 }
 
 async function runRestore(path: string, options: RestoreOptions, command: Command): Promise<void> {
@@ -177,13 +178,14 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   const stats = path === '-' ? undefined : await stat(path);
   if (stats?.isDirectory() !== true) {
     if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
-    // Anything else, such as standard input, is read as a pipe.
+    // Anything but a regular file, such as standard input, is read as a pipe.
     const isRegularFile = stats?.isFile() === true;
     return withSingleFile(path, isRegularFile, (file) => runOnChain([file], options, command));
   }
   const folder = openDiskFolder(path);
   if (options.list) return printBackupList(outputFormatOf(command), folder);
   if (options.check && options.at === undefined) {
+    // An orphan is an incremental backup whose base has been deleted because of its age.
     const { chains, orphans } = await openAllChains(folder);
     return checkAndPrintChains(outputFormatOf(command), chains, orphans);
   }

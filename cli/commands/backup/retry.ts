@@ -37,6 +37,7 @@ export async function retry<T>(policy: RetryPolicy, action: () => Promise<T>): P
       try {
         await pauseOrThrow(policy, error, startedAtMs);
       } catch (failure) {
+        // If any attempt may have taken effect, the error gets the outcome `unknown`.
         throw markIfPartial(failure, mayHaveWritten);
       }
     }

@@ -1,5 +1,7 @@
 // Decides whether the certificate revocations in a backup apply to the cluster that it is restored
-// to. A backup records the certificate authorities (CAs) of its cluster in the field `cas`.
+// to. A backup records the certificate authorities (CAs) of its cluster in the field `cas`. An
+// `Identity` is a parsed TLS certificate: whom it names (`holder`), its signers (`issuers`) and the
+// trusted CAs (`roots`).
 
 import { createHash } from 'node:crypto';
 import { exportPublicKey } from '../../../src/wire/tls/certificate.js';

@@ -71,11 +71,12 @@ export async function findSavedAccess(
  */
 function addLaterRevocations(first: SavedAccess, later: SavedAccess): SavedAccess {
   const withRevocations = [first, later].filter(({ revoked }) => revoked.size > 0);
-  // The list of authorities is valid only if every backup with revocations recorded its own.
+  // `cas` is the plural of CA: the certificate authorities that a backup's revocations apply to.
+  // The merged list is complete only if every backup with revocations recorded its own.
   const areCasKnown = withRevocations.every(({ cas }) => cas !== undefined);
   return {
     roles: first.roles,
-    // The union of both lists. The empty map means that no certificate is exempt.
+    // The union of both lists of revocations. The empty map means that no certificate is exempt.
     revoked: addRevocations(first.revoked, later.revoked, new Map()).revoked,
     cas: areCasKnown ? [...(first.cas ?? []), ...(later.cas ?? [])] : undefined,
   };

@@ -152,7 +152,10 @@ async function findNewestSnapshotWith(
   return undefined;
 }
 
-/** Always reads to the end, because only then is a chain known to be intact. */
+/**
+ * Whether any line is wanted. It reads to the end even after a match, because only then is a chain
+ * known to be intact.
+ */
 async function hasAny(
   batches: AsyncIterable<BackupLine[]>,
   isWanted: (line: BackupLine) => boolean,

@@ -21,7 +21,10 @@ const GZIP_FIRST_BYTE = 0x1f;
 const ENCODINGS: Partial<Record<number, string>> = { 0xff: 'utf-16le', 0xfe: 'utf-16be' };
 const RESTART_MARKER = Buffer.from(`\n${ABANDONED_LINE}`);
 
-/** Runs `use` with the full backup in a file or pipe, which may be gzip-compressed. */
+/**
+ * Runs `use` with the full backup at `path`, which may be gzip-compressed. Unless `isFile` is set,
+ * `path` is a pipe, or `-` for standard input.
+ */
 export async function withSingleFile(
   path: string,
   isFile: boolean,
@@ -29,6 +32,7 @@ export async function withSingleFile(
 ): Promise<void> {
   const name = path === '-' ? 'the input' : path;
   await using handle = await (isFile ? open(path) : spool(path));
+  // Read one byte from position 0.
   const { buffer: firstByte } = await handle.read(Buffer.alloc(1), 0, 1, 0);
   const isGzip = firstByte[0] === GZIP_FIRST_BYTE;
   const readText = () =>

@@ -1,6 +1,6 @@
 // Writes the contents of one backup file: the differences between a snapshot of the cluster and the
 // existing chain (a full backup and its increments). To save traffic, the snapshot scan returns
-// values only for recently written keys, and just versions for the others.
+// values only for keys written since the last backup, and just versions for the others.
 
 import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { formatVersion } from '../../../src/core/records/version.js';

@@ -18,6 +18,9 @@ import {
 import { Benchmark } from './benchmark.js';
 import { computeRatePerSecond } from '../../output/format.js';
 
+/** While records are loaded, progress is reported after this many. */
+const PROGRESS_STEP = 1_000;
+
 export interface BenchOptions {
   readonly records: number;
   readonly valueBytes: number;
@@ -84,7 +87,7 @@ export class BenchRun extends Benchmark<OperationKind> {
     let stored = 0;
     const store = async () => {
       await this.kv.put(this.#records.key(nextRecord++), this.#records.nextValue());
-      if (++stored % 1_000 === 0) onProgress(stored);
+      if (++stored % PROGRESS_STEP === 0) onProgress(stored);
     };
     const maxPutsByBytes = Math.ceil(LOAD_BYTES_IN_FLIGHT / Math.max(1, this.options.valueBytes));
     // The limit of this run: one put per record, however long it takes.
@@ -147,7 +150,8 @@ export class BenchRun extends Benchmark<OperationKind> {
     try {
       await this.kv.put(this.#records.key(number), this.#records.nextValue());
     } finally {
-      // A failed insert counts as done too. Otherwise no later record would ever be read.
+      // A failed insert counts as done too. Otherwise no later record would ever be read. `kvctl
+      // import` also tracks file offsets with this class, which are not needed here.
       this.#inserted.markDone(number, /* endByte */ 0);
     }
   }

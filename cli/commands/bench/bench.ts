@@ -119,6 +119,7 @@ function computeRunLimit({ operations, seconds, rate }: BenchFlags): RunLimit {
   if (seconds !== undefined) return { operations: maxOperations, durationMs: seconds * 1_000 };
   if (operations === undefined)
     return { operations: maxOperations, durationMs: DEFAULT_SECONDS * 1_000 };
+  // At a fixed rate, the number of operations determines the duration.
   const durationMs = rate === undefined ? Infinity : (operations / rate) * 1_000;
   return { operations, durationMs };
 }
@@ -128,7 +129,8 @@ async function load(run: Pick<BenchRun, 'load'>, records: number): Promise<void>
   await run
     .load((stored) => progress.update(stored))
     .catch((error: unknown) => {
-      // Other puts may still be in flight.
+      // Other puts may have succeeded or still be in flight, so the error must not claim that
+      // nothing was written.
       throw markIfPartial(error, /* mayHaveWritten */ true);
     });
   progress.note(`loaded ${formatItems(records, 'record')}`);

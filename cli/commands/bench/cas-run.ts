@@ -6,6 +6,9 @@ import { computeRatePerSecond } from '../../output/format.js';
 import { Benchmark } from './benchmark.js';
 import type { BenchOptions } from './bench-run.js';
 
+/** While records are loaded, progress is reported after this many. */
+const PROGRESS_STEP = 1_000;
+
 /** The kinds of operation that are measured, one after another in this order. */
 const KINDS = ['QUORUM put', 'compare-and-set', 'QUORUM get', 'LINEARIZABLE get'] as const;
 type CasOperation = (typeof KINDS)[number];
@@ -51,7 +54,7 @@ export class CasRun extends Benchmark<CasOperation> {
       await this.kv.put(this.#quorumRecords.key(number), value, QUORUM);
       const { version } = await this.kv.put(this.#casRecords.key(number), value, LINEARIZABLE);
       this.#versions[number] = version;
-      if (next % 1_000 === 0) onProgress(next);
+      if (next % PROGRESS_STEP === 0) onProgress(next);
     };
     const { records, inFlight } = this.options;
     await runClosedLoop(store, inFlight, { operations: records, durationMs: Infinity });
@@ -118,8 +121,8 @@ export class CasRun extends Benchmark<CasOperation> {
     if (result.swapped) {
       this.#versions[number] = result.version;
     } else {
-      // An earlier compare-and-set of this record may have taken effect although it reported an
-      // error.
+      // The record has another version. Even without contention, that happens if an earlier
+      // compare-and-set took effect although it reported an error.
       this.measurements.misses++;
       if (result.found !== undefined) this.#versions[number] = result.found.version;
     }

@@ -30,11 +30,12 @@ export class EchoRun extends Benchmark<'echo'> {
     });
     const exited = once(server, 'exit');
     const lines = createInterface({ input: server.stdout });
+    // If the server exits first, this is its exit code or null instead of a line of text.
     const [endpoint] = (await Promise.race([once(lines, 'line'), exited])) as [unknown];
     if (typeof endpoint !== 'string')
       throw refusalError('ECHO_FAILED', 'the echo server did not start');
     const { openEchoClient } = await import('../../../src/wire/server/echo.js');
-    const value = Buffer.alloc(bytes, 1);
+    const value = Buffer.alloc(bytes, /* fill */ 1);
     return new EchoRun(server, exited, openEchoClient(endpoint), value, inFlight);
   }
 

@@ -43,6 +43,7 @@ export async function runClosedLoop(
   return performance.now() - startedMs;
 }
 
+/** How often the open loop looks for operations that are due. */
 const TICK_MS = 1;
 
 /**

@@ -86,7 +86,7 @@ export class CaFolder {
     members: readonly Member[],
     validForMs?: number,
   ): Promise<IssuedFile[]> {
-    // Some file systems are case-insensitive.
+    // Each name becomes a file name. Compare in lowercase, because some file systems ignore case.
     const names = ['ca', 'admin', ...members.map(({ id }) => id.toLowerCase())];
     const duplicate = names.find((name, index) => names.indexOf(name) !== index);
     if (duplicate !== undefined)
@@ -169,7 +169,7 @@ export class CaFolder {
       const others = members.filter(({ id, address }) => id !== name && address !== member.address);
       this.#setMembers([...others, member]);
     }
-    await this.#checkReplaceable([]);
+    await this.#checkReplaceable(/* identities */ []);
     const issued = await this.#issueIdentity(name, role, validityFromNow(validForMs));
     await this.#saveCa();
     return issued;
@@ -271,6 +271,7 @@ export class CaFolder {
     const hasUniqueAddresses =
       new Set(updatedFounders.map(({ address }) => address)).size === updatedFounders.length;
     const founders = formatMemberList(hasUniqueAddresses ? updatedFounders : previousFounders);
+    // The founders are stored from the first time that they differ from the members.
     const hasChanged = this.state.founders !== undefined || founders !== formatMemberList(members);
     this.state = { ...this.state, members, founders: hasChanged ? founders : undefined };
   }
@@ -425,7 +426,10 @@ function validityFromNow(validForMs = IDENTITY_VALIDITY_MS): Validity {
   return { notBeforeMs, notAfterMs: notBeforeMs + validForMs };
 }
 
-/** Moves the start of a period back to `notBeforeMs`, but never forward. */
+/**
+ * Moves the start of a period back to `notBeforeMs`, but never forward. `renewedAtMs` keeps the
+ * real time of issue.
+ */
 function backdate(validity: Validity, notBeforeMs: number): Validity {
   if (notBeforeMs >= validity.notBeforeMs) return validity;
   return { ...validity, notBeforeMs, renewedAtMs: validity.notBeforeMs };

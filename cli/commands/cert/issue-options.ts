@@ -7,6 +7,8 @@ import { createDurationParser, outputFormatOf } from '../../options/settings.js'
 import type { IssuedFile } from './ca-folder.js';
 import type { KvCommand } from '../../options/kv-command.js';
 
+const DAY_MS = 86_400_000;
+
 /**
  * Imports `CaFolder` on demand, because no other command, and no node, needs the library that
  * issues certificates.
@@ -28,7 +30,7 @@ export interface IssueOptions {
 export function validForOption(defaultText: string): Option {
   const description = `certificate lifetime from now, 10s to 3650d (default: ${defaultText})`;
   const rule = 'a duration from 10s to 3650d with a unit, such as 12h or 90d';
-  const parse = createDurationParser(10_000, 3_650 * 86_400_000, rule);
+  const parse = createDurationParser(/* minMs */ 10_000, /* maxMs */ 3_650 * DAY_MS, rule);
   return new Option('--valid-for <duration>', description).argParser(parse);
 }
 

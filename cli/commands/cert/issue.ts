@@ -53,7 +53,10 @@ export function issueAuthority(
   return signCertificate({ name, key }, { name, key }, validity, [
     // Arguments: it is a CA, no intermediate CA may follow it, and the extension is critical.
     new x509.BasicConstraintsExtension(true, 0, true),
-    new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign, true),
+    new x509.KeyUsagesExtension(
+      x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign,
+      /* critical */ true,
+    ),
   ]);
 }
 
@@ -72,7 +75,7 @@ export function issueCertificate(
     [
       // Arguments: it is not a CA, it has no path length, and the extension is critical.
       new x509.BasicConstraintsExtension(false, undefined, true),
-      new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
+      new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, /* critical */ true),
       new x509.ExtendedKeyUsageExtension(
         hosts.length > 0 ? [serverAuth, clientAuth] : [clientAuth],
       ),
@@ -80,11 +83,16 @@ export function issueCertificate(
         ...uris.map((value) => ({ type: 'url', value }) as const),
         ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
       ]),
-      // A renewed certificate keeps its old start, so an extension records the time of renewal.
+      // A renewed certificate keeps its old start, so that a revocation still applies to it. The
+      // extension "private key usage period" records the time of renewal.
       ...(renewedAtMs === undefined
         ? []
         : [
-            new x509.Extension(KEY_PERIOD_OID, false, new Uint8Array(encodeKeyPeriod(renewedAtMs))),
+            new x509.Extension(
+              KEY_PERIOD_OID,
+              /* critical */ false,
+              new Uint8Array(encodeKeyPeriod(renewedAtMs)),
+            ),
           ]),
     ],
   );
@@ -109,7 +117,13 @@ export async function signCertificate(
     notBefore: new Date(validity.notBeforeMs),
     notAfter: new Date(validity.notAfterMs),
     publicKey: derivePublicKey(subject),
-    signingKey: await webcrypto.subtle.importKey('pkcs8', pkcs8, ALGORITHM, false, ['sign']),
+    signingKey: await webcrypto.subtle.importKey(
+      'pkcs8',
+      pkcs8,
+      ALGORITHM,
+      /* extractable */ false,
+      ['sign'],
+    ),
     signingAlgorithm: ALGORITHM,
     extensions: [
       ...extensions,

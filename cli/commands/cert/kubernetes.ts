@@ -33,8 +33,9 @@ export function buildKubernetesMembers(namespace: string): Member[] {
  * Secrets.
  */
 export async function buildNodesSecret(folder: CaFolder): Promise<KubernetesSecret> {
-  // A pod that loses its file fails only at its next restart, so a node is left out only if it is
-  // missing from both the member list and the folder.
+  // A pod whose file is dropped from the Secret fails only at its next restart, so the mistake
+  // would go unnoticed. The Secret therefore includes every node in the member list or in the
+  // folder.
   const pods = (await folder.listNames()).filter((name) => POD_NAME.test(name));
   const ids = new Set([...folder.members.map(({ id }) => id), ...pods]);
   const files = [...ids].map((id): [string, string] => {

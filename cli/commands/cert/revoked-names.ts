@@ -9,7 +9,7 @@ import { parseEndpointsOption, type Settings } from '../../options/settings.js';
 
 /**
  * Fetches the time at which each certificate name was revoked, so that `kvctl cert renew` can skip
- * those names. A failure is only a warning, because a renewal would not readmit them anyway.
+ * those names. A failure is only a warning, because a renewed certificate stays revoked anyway.
  *
  * It connects with `--identity`, or else tries each of `identities`, because one may itself be
  * revoked. Unless the user gave endpoints (`hasEndpoints`), it uses those listed in the identity

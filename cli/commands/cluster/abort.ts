@@ -3,7 +3,7 @@ import { runMemberChange } from './run-change.js';
 
 /**
  * Defines `kvctl cluster abort`. An abort is submitted and followed like any other membership
- * change.
+ * change. `absent`, the down members that a change must not wait for, is always empty here.
  */
 export function abortCommand(): KvCommand {
   return new KvCommand(

@@ -48,7 +48,10 @@ export class CatchUpState {
     );
   }
 
-  /** Records the results of a repair run. */
+  /**
+   * Records the results of a repair run. Each row is one node's comparison with one peer, and
+   * `left` counts the keys that still differ.
+   */
   record(status: ClusterStatus, rows: readonly RepairRow[]): void {
     for (const { node } of rows) this.#problems.delete(node);
     for (const row of rows) {

@@ -52,6 +52,8 @@ Example:
           text,
           'Its local reads may be stale. Start or reconnect any node that is missing, and run the command again.',
         );
+      // `unavailable` lists the nodes that may still lack writes. The zone can have caught up
+      // without them, if its other nodes form a local quorum.
       for (const { id, reason } of check.unavailable)
         note(printable(`warning: ${id} ${reason}, so LOCAL_ONE reads may still be stale`));
     });

@@ -11,13 +11,16 @@ import { findCellProblem } from '../../admin/findings/cell-findings.js';
 
 /** Warns if the change leaves cells that are not whole, and states the resulting load. */
 export function listCellWarnings(before: Roster, after: Roster, change: MemberChange): string[] {
+  // A problem has a description (`sentence`) and `advice`.
   const problem = findCellProblem(after);
   if (problem === undefined) return [];
   const warning = `The cells will not be whole: ${describeLoad(before, after)}`;
+  // Every member is in a cell, but the new nodes are added without --cells.
   if (change.kind === 'add' && !change.cells && before.members.every(cellOf))
     return [
       `${warning} ${problem.sentence} Use \`kvctl cluster add --cells NODE...\` instead. If the change has already run, see \`kvctl doctor\`.`,
     ];
+  // The cells are whole now, and the change removes a single node from one.
   const alternative =
     change.kind === 'remove' && !change.cell && findCellProblem(before) === undefined
       ? ` To keep the cells whole, use \`kvctl cluster replace ${change.id} --with NODE\` instead.`

@@ -66,12 +66,13 @@ export async function previewChange(
     ...listLayoutWarnings(status, after),
     ...disks.flatMap(listDiskWarnings),
   ];
+  // `withoutCopy` lists the partitions that have no replica left after a rescue.
   if (dryRun.withoutCopy.length > 0 && hasKeyGroups(cluster.clusterId))
     warnings.push(
       'Key groups are lost as a whole, so the share of lost keys may be far above the share of lost partitions.',
     );
-  // With an identity file, a new node names its own zone, which a locally computed plan cannot
-  // know.
+  // With TLS (`settings.identity`), a new node takes its zone from its own identity file. A plan
+  // that was computed here cannot know that zone.
   if (
     !dryRun.planned &&
     settings.identity &&
@@ -86,8 +87,8 @@ export async function previewChange(
 }
 
 /**
- * Returns a warning for each unreachable member that the change does not declare absent or lost,
- * because the change would wait for that member.
+ * Returns a warning for each unreachable member that the user has not declared down (with --absent,
+ * --dead or --lost), because the change would wait for that member.
  */
 export function listDownMemberWarnings(
   { cluster, nodes }: ClusterStatus,

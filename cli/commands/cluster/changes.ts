@@ -17,6 +17,8 @@ export function changesCommand(): KvCommand {
 
 async function showProgress(settings: Settings): Promise<void> {
   const progress = await new ChangeClient(settings).fetchProgress(/* once */ true);
+  // `step` is `none` if no change is in progress. `change` describes the change, and `waits` lists
+  // the nodes that it is waiting for, each with a reason.
   const { step, change, copied, total, waits } = progress;
   const stepText =
     step === 'copying'

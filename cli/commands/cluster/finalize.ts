@@ -65,6 +65,7 @@ function findNewestEndpoint(nodes: readonly NodeReport[]): string {
   });
 }
 
+/** `knows` lists the features that the node's release supports. */
 function countFeatures({ report }: NodeReport): number {
   return report?.upgrade?.knows.length ?? 0;
 }

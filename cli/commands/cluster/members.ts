@@ -114,7 +114,10 @@ function listMemberNotes(nodes: readonly NodeReport[]): string[] {
   ];
 }
 
-/** Converts a row to its JSON output, which is documented in cli/README.md. */
+/**
+ * Converts a row to its JSON output, which is documented in cli/README.md. `believed` has each
+ * other node's view of the member.
+ */
 function toMemberJson({ id, address, zone, observations }: MemberRow) {
   return {
     id,

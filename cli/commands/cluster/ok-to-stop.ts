@@ -40,7 +40,10 @@ Example:
     });
 }
 
-/** Repeats the check until its result is final or `waitMs` has passed. */
+/**
+ * Repeats the check until it says `yes` or `never`, or `waitMs` has passed. The third result,
+ * `not-now`, means that waiting may help.
+ */
 function waitUntilSafe(
   settings: Settings,
   ids: readonly string[],

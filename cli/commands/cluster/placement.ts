@@ -30,17 +30,17 @@ export function placementCommand(): KvCommand {
         await fetchWelcome(settings);
       const placement = createPlacement(members, replicationFactor, placementVersion);
       if (options.key === undefined) {
-        const shares = countPartitionsPerNode(placement);
-        const hasCells = shares.some(({ cell }) => cell !== undefined);
+        const rows = countPartitionsPerNode(placement);
+        const hasCells = rows.some(({ cell }) => cell !== undefined);
         // With cells, one member is the first replica of all of its cell's partitions, which would
-        // look like uneven load. So that column is hidden, except in raw output, where scripts rely
-        // on the positions of the columns.
+        // look like uneven load. So AS FIRST REPLICA is hidden, except in raw output, where scripts
+        // rely on the positions of the columns.
         const columns = [
-          ...SHARE_COLUMNS,
-          ...(hasCells && format !== 'raw' ? [] : [FIRST_COLUMN]),
+          ...NODE_COLUMNS,
+          ...(hasCells && format !== 'raw' ? [] : [FIRST_REPLICA_COLUMN]),
           ...(hasCells ? [CELL_COLUMN] : []),
         ];
-        return printRows(format, columns, shares);
+        return printRows(format, columns, rows);
       }
       const key = keyArgument(options.key, options.keyHex);
       const keyGroups = hasKeyGroups(clusterId);
@@ -49,6 +49,7 @@ export function placementCommand(): KvCommand {
       const nodes = (placement.preference[partition] ?? []).map(
         (index) => placement.members[index]?.id ?? '',
       );
+      // The cell is shown only if all replicas are in the same one.
       const cells = new Set(nodes.map((id) => findCellName(placement, id)));
       const [cell] = cells.size === 1 ? cells : [];
       const fields = Object.entries({
@@ -68,11 +69,13 @@ export function placementCommand(): KvCommand {
     });
 }
 
-type Share = ReturnType<typeof countPartitionsPerNode>[number];
+type NodePartitions = ReturnType<typeof countPartitionsPerNode>[number];
 
-const FIRST_COLUMN = numberColumn<Share>('AS FIRST REPLICA', ({ first }) => String(first));
-const CELL_COLUMN: Column<Share> = { title: 'CELL', cell: ({ cell }) => cell ?? '-' };
-const SHARE_COLUMNS: readonly Column<Share>[] = [
+const FIRST_REPLICA_COLUMN = numberColumn<NodePartitions>('AS FIRST REPLICA', ({ first }) =>
+  String(first),
+);
+const CELL_COLUMN: Column<NodePartitions> = { title: 'CELL', cell: ({ cell }) => cell ?? '-' };
+const NODE_COLUMNS: readonly Column<NodePartitions>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
   numberColumn('PARTITIONS', ({ partitions }) => String(partitions)),

@@ -92,7 +92,10 @@ async function findNode(name: string, settings: Settings, waitMs: number): Promi
   throw unavailableError(`the node did not respond: ${reason}`, IF_DOWN_ADVICE);
 }
 
-/** Waits until the node may stop. Its announcement stays in place only if the result is `yes`. */
+/**
+ * Waits until the node may stop. The result is `yes`, `not-now` (the wait has timed out) or
+ * `never`. The node's announcement stays in place only with `yes`.
+ */
 export async function waitForTurn(
   node: UnaryClient,
   settings: Settings,
@@ -119,9 +122,9 @@ export async function waitForTurn(
     if (!nodeStatus.conditions?.stopIntent) return check;
     const waitReason = check.answer === 'yes' ? '' : check.reason.slice(0, MAX_STOP_REASON_LENGTH);
     const previousIntent = await node.announceStop(intent, waitReason);
-    // A yes counts only if other callers could see `stopping` throughout the check. So the intent
-    // must be in the status from before the check, and must not have expired before the renewal
-    // just now.
+    // A yes counts only if other callers could see `stopping` throughout the check. So `stopping`
+    // must be in the status from before the check. It must also be the intent that `announceStop`
+    // has just replaced, or it has expired in between.
     const wasAnnounced =
       nodeStatus.conditions.stopIntent === 'stopping' && previousIntent === 'stopping';
     if (check.answer !== 'yes' || wasAnnounced) return check;

@@ -7,7 +7,10 @@ import {
   runMemberChange,
 } from './run-change.js';
 
-/** Defines `kvctl cluster replication`, which runs as a membership change. */
+/**
+ * Defines `kvctl cluster replication`, which runs as a membership change. `absent` lists down
+ * members that the change must not wait for.
+ */
 export function replicationCommand(): KvCommand {
   return createMemberChangeCommand('replication', 'change the replication factor')
     .argument(

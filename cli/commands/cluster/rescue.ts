@@ -2,7 +2,10 @@ import { listArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { runMemberChange } from './run-change.js';
 
-/** Defines `kvctl cluster rescue`. Without --yes, `runMemberChange` only does a dry run. */
+/**
+ * Defines `kvctl cluster rescue`. Without --yes, `runMemberChange` only does a dry run. `absent`,
+ * the down members that a change must not wait for, is empty because `lost` names them.
+ */
 export function rescueCommand(): KvCommand {
   return new KvCommand(
     'rescue',

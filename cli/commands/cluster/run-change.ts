@@ -91,6 +91,7 @@ export async function runMemberChange(command: KvCommand, change: MemberChange):
     for (const line of listAdviceAfter(change, members, end, settings)) note(line);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'REFUSED') throw error;
+    // A change that the cluster refuses or aborts gets the exit code of a conflict.
     const failure = new CommandFailure(EXIT.conflict, error.code, error.message, error.advice);
     throw markIfPartial(failure, error.outcome === 'unknown');
   }
@@ -191,7 +192,10 @@ function describeStartedChange({ change, endangered, withoutCopy }: MemberChange
   ];
 }
 
-/** Describes a node that the change is waiting for. `silent` means that it is not responding. */
+/**
+ * Describes a node that the change is waiting for. Here, `silent` just means that the node is not
+ * responding.
+ */
 export function formatWait({ node, reason, silent }: ChangeProgress['waits'][number]): string {
   const advice = `. Start it. If it is down and no client can reach it, you can repeat the change with --absent ${node}. That may lose ONE and LOCAL writes that only ${node} has`;
   return `waiting for ${node}: ${reason}${silent ? advice : ''}`;

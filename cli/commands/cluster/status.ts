@@ -152,6 +152,7 @@ The last lines list the features that all nodes support, and the next step of a 
         if (report?.memberChange?.needsSeeds === true) note(formatSeedsWarning(id));
         // A stale copy is a process on an old data folder that responded under the member's id.
         const name = isStaleCopy(node) ? `${id} at ${reporterAddressOf(node)}` : id;
+        // Set if other members reject the node because its release is too old.
         const rejection = explainRejection(node, nodes);
         if (rejection) note(printable(`${rejection.sentence} ${rejection.advice}`));
         else if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);

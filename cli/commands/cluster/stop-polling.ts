@@ -19,7 +19,7 @@ import {
 const POLL_MS = 500;
 
 /**
- * Repeats a check until its result is final or the time is up, and prints each new reason for
+ * Repeats a check until it says `yes` or `never`, or the time is up, and prints each new reason for
  * waiting. A retryable error counts as `not-now`.
  */
 export async function pollUntilDecided(

@@ -5,7 +5,10 @@ import {
   runMemberChange,
 } from './run-change.js';
 
-/** Defines `kvctl cluster zone`, which runs as a membership change. */
+/**
+ * Defines `kvctl cluster zone`, which runs as a membership change. `absent` lists down members that
+ * the change must not wait for.
+ */
 export function zoneCommand(): KvCommand {
   return createMemberChangeCommand('zone', 'move a node to another zone')
     .argument('<node>', 'node id')

@@ -83,6 +83,10 @@ function loadConsumerKeys() {
   return import('../../../src/client/patterns/streams/consumers/consumer-keys.js');
 }
 
+/**
+ * Returns, for each named consumer, an object that locates its stored keys. Without names, it
+ * returns all consumers. Throws if a named one does not exist.
+ */
 async function findConsumers(kv: Kv<Uint8Array>, names: readonly string[]) {
   const { listConsumers } = await loadConsumerKeys();
   const consumers = [];
@@ -104,6 +108,7 @@ async function showStatus(settings: Settings, names: string[], flags: StatusFlag
     const { readStatus } = await import('../../../src/client/patterns/streams/consumers/status.js');
     for (const keys of await findConsumers(kv, [...new Set(names)])) {
       const status = await readStatus(keys, { onStream: () => progress.update(++streamCount) });
+      // The selector says what the consumer reads: one `stream`, or all streams with a `prefix`.
       rows.push({ consumer: keys.name, ...keys.scope.selector, ...status });
     }
   });

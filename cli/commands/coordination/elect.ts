@@ -56,7 +56,9 @@ Examples:
       }
       process.exitCode = await withKv(settings, async (kv) => {
         const { as: value = defaultHolderName(), ttl: ttlMs, wait: waitMs } = options;
-        // Once the election is won, SIGINT and SIGTERM abort `stopped`.
+        // `acquireAndRun` waits for the first callback to win the election, and then runs the
+        // second, which returns the exit code. From then on, SIGINT and SIGTERM abort `stopped`.
+        // `what` and `key` serve to tell the user who leads during a long wait.
         return acquireAndRun(
           kv,
           { what: `leadership of ${name}`, key: `election/${name}` },

@@ -31,8 +31,8 @@ export function createLeaseCommand(
       '--ttl <duration>',
       'lease duration: how long others wait if the holder dies, 100ms to 24h (default: 10s)',
       createDurationParser(
-        100,
-        86_400_000,
+        /* minMs */ 100,
+        /* maxMs */ 86_400_000,
         'a duration from 100ms to 24h with a unit, such as 30s or 5m',
       ),
     )

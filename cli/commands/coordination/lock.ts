@@ -44,6 +44,9 @@ Examples:
     .run(async (settings, name: string, commandLine: string[], options: LeaseFlags) => {
       process.exitCode = await withKv(settings, (kv) => {
         const { as = defaultHolderName(), ttl: ttlMs, wait: waitMs, grace } = options;
+        // `acquireAndRun` waits for the first callback to get the lock, and then runs the second,
+        // which returns the exit code. `what` and `key` serve to tell the user who holds the lock
+        // during a long wait.
         return acquireAndRun(
           kv,
           { what: `lock ${name}`, key: `lock/${name}` },

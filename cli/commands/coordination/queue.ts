@@ -110,7 +110,10 @@ Examples:
   return command.addCommand(status).addCommand(dead).addCommand(retry).addCommand(remove);
 }
 
-/** The SDK is imported on demand, so that other commands start quickly. */
+/**
+ * Returns the queue's internal operations for inspection and cleanup. The SDK is imported on
+ * demand, so that other commands start quickly.
+ */
 async function loadAdmin(queue: Queue<unknown>) {
   return (await import('../../../src/client/patterns/queues/queue.js')).getQueueAdmin(queue);
 }
@@ -218,7 +221,8 @@ Examples:
         });
         await printFields(settings.output, [[verb, String(count)]], { [verb]: count, skipped });
         if (skipped.length === 0) return;
-        // This is not an error, whose outcome `none` would deny the changes to the other ids.
+        // Set the exit code instead of throwing. An error would tell the user that the command had
+        // no effect, although the other ids were changed.
         const reason =
           name === 'retry' ? 'not a dead letter, or an unreadable one' : 'not a dead letter';
         note(`warning: skipped ${printable(joinNames(skipped))}: ${reason}`);
@@ -234,7 +238,11 @@ async function listDeadIds(queue: Queue<unknown>): Promise<string[]> {
   return ids;
 }
 
-/** After a failure or Ctrl-C, finishes the calls in flight and reports how many succeeded. */
+/**
+ * Calls `apply` for each id, in batches. Returns the number of calls that returned true, and the
+ * ids for which it returned false. After a failure or Ctrl-C, it finishes the calls in flight, and
+ * throws an error that says how many succeeded.
+ */
 export async function applyToAll(
   ids: readonly string[],
   verb: string,
@@ -256,6 +264,7 @@ export async function applyToAll(
     const error = errors.find(({ outcome }) => outcome === 'unknown') ?? errors[0];
     if (error === undefined) continue;
     const message = `${summarize()}, then ${batch[results.indexOf(error)]} failed: ${error.message}`;
+    // The outcome describes the whole command, which has had an effect if any call succeeded.
     const outcome = count > 0 ? 'unknown' : error.outcome;
     throw new KvError(error.code, message, { outcome, advice: error.advice, cause: error });
   }

@@ -74,6 +74,7 @@ Example:
         // `simulate` reads the key, and prints what the write would do to it.
         for (const write of writes) await preview.simulate(kv, write);
         await preview.end();
+        // `inserts` describes the jobs and appends, whose keys the preview does not list.
         for (const insert of parsed.inserts) note(`It would also ${insert}.`);
       });
     });
@@ -100,6 +101,8 @@ async function printCommit(
     for (const { length } of appends) fields.push(['stream length', String(length)]);
     return printFields(format, fields, view);
   }
+  // The commit has failed. Either a stream does not have the length that an append expects, or a
+  // check on a key has failed.
   const conflict = parsed.findWrongLength();
   if (conflict !== undefined) {
     await printView(format, { committed, requestId, ...conflict }, '');

@@ -9,6 +9,10 @@ import { note, printRows, type Column } from '../../output/output.js';
 import { requireAllResponded } from '../../admin/node-failures.js';
 import { KvCommand } from '../../options/kv-command.js';
 
+/**
+ * `reportColumn` takes its value from the node's status (`report`), and shows a dash without one.
+ * Its third argument formats a number, and aligns the column to the right.
+ */
 const COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
   reportColumn('WALL CLOCK', ({ wallMs }) => formatIsoTime(wallMs)),

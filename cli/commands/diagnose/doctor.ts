@@ -135,7 +135,8 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   if (slowReportErrors.some(({ code }) => code === 'FORBIDDEN')) {
     notes.push('Hot keys and client addresses are omitted: they require the admin role.');
   }
-  // The first line only lists the features.
+  // Add the next step of an unfinished upgrade. The first line, which only lists the supported
+  // features, is dropped.
   notes.push(...describeUpgrade(nodes).slice(1));
   notes.push(
     ...describeWaitingStops(status),
@@ -155,12 +156,16 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   };
 }
 
+/**
+ * Adapts the error for the case that no endpoint responds. A node that refuses connections may be
+ * running, but listen only on a loopback address, so the advice mentions that.
+ */
 function explainNoAnswer(cause: KvError, endpoints: readonly string[]): KvError {
   const { code, message, node } = cause;
   if (code === 'TIMED_OUT') return new KvError('UNAVAILABLE', message, { cause });
-  const ifRunning = endpoints.map(suggestLoopbackCause).find(Boolean);
-  if (ifRunning === undefined || !message.includes('connection refused')) return cause;
-  const advice = `Check the address, and that the node has been started. ${ifRunning} On that machine, use the IP in --endpoints too.`;
+  const adviceIfRunning = endpoints.map(suggestLoopbackCause).find(Boolean);
+  if (adviceIfRunning === undefined || !message.includes('connection refused')) return cause;
+  const advice = `Check the address, and that the node has been started. ${adviceIfRunning} On that machine, use the IP in --endpoints too.`;
   return new KvError(code, message, { cause, advice, ...(node !== undefined && { node }) });
 }
 
@@ -190,6 +195,7 @@ function toProbeFindings(probeErrors: Map<string, KvError | undefined>): Finding
  */
 async function probe(client: UnaryClient, nodeId: string): Promise<undefined> {
   const key = reservedKey(`probe/${nodeId}`);
+  // The TTL removes the key if the delete is never reached.
   const { version } = await client.put(key, Buffer.from('probe'), { ttlMs: 60_000 });
   await client.get(key, version && { minVersion: version });
   await client.delete(key);

@@ -17,6 +17,8 @@ import {
   formatEventLine,
 } from '../../admin/node-events.js';
 
+const POLL_INTERVAL_MS = 1_000;
+
 /** Defines `kvctl events`, which merges the log lines that the nodes keep in memory. */
 export function eventsCommand(): KvCommand {
   return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
@@ -24,10 +26,11 @@ export function eventsCommand(): KvCommand {
     .run(async (settings, { follow }: { follow?: true }) => {
       const status = await fetchClusterStatus(settings);
       const events = await readEvents(settings, status);
+      // A JSON array would never be closed, so --follow prints one JSON object per line.
       const output = follow && settings.output === 'json' ? 'jsonl' : settings.output;
       const print = (rows: NodeEvent[]) =>
         isJson(output)
-          ? printRows(output, [], rows)
+          ? printRows(output, /* columns */ [], rows)
           : writeData(rows.map(formatEventLine).join(''));
       await print(events);
       if (follow)
@@ -45,7 +48,7 @@ async function* followEvents(
   let status = initialStatus;
   let isDisconnected = false;
   for (;;) {
-    await sleep(1_000);
+    await sleep(POLL_INTERVAL_MS);
     try {
       status = await refreshStatus(settings, status);
       isDisconnected = false;

@@ -47,7 +47,9 @@ export function nodeCommand(): KvCommand {
       );
       const format = settings.output ?? 'table';
       const { peers, faults } = status;
-      // The member's address, followed by the address that kvctl called if that is a different one.
+      // The address in the member list, followed by the address that kvctl called if that is a
+      // different one. `endpoint` is the address that was asked for, and `through` is set if kvctl
+      // had to take another route.
       const route = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
       const fields: Field[] = [
         ['node', `${status.nodeId} at ${route}`],
@@ -67,7 +69,7 @@ export function nodeCommand(): KvCommand {
         ['writes', formatCount(status.writes)],
         ['reads', formatCount(status.reads)],
         ['read repairs', formatCount(status.repairs)],
-        // Scripts find this line of `-o raw` by its label.
+        // `-o raw` keeps the older label, because scripts find the line by it.
         [format === 'raw' ? 'hints owed' : 'pending hints', formatPendingHints(status.hints)],
         ['hints delivered', formatCount(status.hints.delivered)],
         ['hints dropped', formatCount(status.hints.dropped)],

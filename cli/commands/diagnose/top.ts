@@ -24,6 +24,7 @@ import { computeNodeLoad } from '../../admin/node-load.js';
 
 const REFRESH_INTERVAL_MS = 1_000;
 const KEY_HELP = 'n nodes   d doctor   s slow   e events   q quit';
+const DEFAULT_TERMINAL_ROWS = 24;
 const CTRL_C = '\u0003';
 /** Switches to the terminal's alternate screen, hides the cursor and disables line wrapping. */
 const ENTER_ALT_SCREEN = '\u001B[?1049h\u001B[?25l\u001B[?7l';
@@ -96,7 +97,7 @@ async function runInteractive(settings: Settings, initialStatus: ClusterStatus):
       setTimeout(resolve, REFRESH_INTERVAL_MS);
     });
     // Two rows are taken by the key help and the blank line below it.
-    const lines = Math.max((process.stdout.rows || 24) - 2, 1);
+    const lines = Math.max((process.stdout.rows || DEFAULT_TERMINAL_ROWS) - 2, 1);
     let text: string;
     try {
       status = await refreshStatus(settings, status);

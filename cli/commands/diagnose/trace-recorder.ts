@@ -19,7 +19,7 @@ export class TraceRecorder implements TraceApi {
    * A placeholder for the active span, which carries the trace id and the sampled flag. It has no
    * name or parent, and is never ended.
    */
-  readonly #root = this.#startSpan('', '', {});
+  readonly #root = this.#startSpan(/* name */ '', /* parentId */ '', {});
 
   getActiveSpan(): TraceSpan {
     return this.#root;
@@ -49,7 +49,8 @@ export class TraceRecorder implements TraceApi {
     const spanId = randomBytes(8).toString('hex');
     const startedAtMs = performance.now();
     const texts = Object.fromEntries(Object.entries(attributes).map(([key, to]) => [key, `${to}`]));
-    // Numeric attributes are stored as strings too, so `numbers` stays empty.
+    // A span has string attributes (`texts`) and numeric ones (`numbers`). Here all are stored as
+    // strings.
     const span = { traceId, spanId, parentId, name, node: 'kvctl', error: '', texts, numbers: {} };
     return {
       spanContext: () => ({ traceId, spanId, traceFlags: SAMPLED_FLAG }),

@@ -40,7 +40,7 @@ Example:
       const spans = await readSpans(settings, await fetchClusterStatus(settings), id.toLowerCase());
       const advice = 'A node keeps its last 8,192 spans, until it stops.';
       if (spans.length === 0) throw notFoundError(`no node has trace ${id}`, advice);
-      if (isJson(output)) await printRows(output, [], spans);
+      if (isJson(output)) await printRows(output, /* columns */ [], spans);
       else await writeData(draw(spans));
     });
   return trace.addCommand(show);

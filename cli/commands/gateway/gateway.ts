@@ -75,6 +75,8 @@ Example:
     )
     .run((settings, flags: Partial<GatewayFlags> & { port: number }, command: KvCommand) => {
       const sourceOf = (name: string) => command.getOptionValueSourceWithGlobals(name);
+      // With --tokens, each client's token selects an identity file (a TLS certificate and key) in
+      // that folder. Without it, all clients share the command's own identity.
       if (flags.tokens === undefined) return runGateway(settings, flags);
       if (sourceOf('identity') === 'cli')
         throw usageError('--identity: cannot be combined with --tokens, which has the identities');

@@ -14,13 +14,16 @@ export async function lockTokenFile(path: string): Promise<FileLock> {
   const lockPath = `${path}.lock`;
   const busyError = (advice = 'Nothing was changed. Try again.'): Error =>
     refusalError('BUSY', `another command is changing ${path}`, advice);
+  // Undefined if the lock file already exists.
   const created = await open(lockPath, 'wx').catch((error: NodeJS.ErrnoException) => {
     if (error.code !== 'EEXIST') throw error;
     return undefined;
   });
-  // Keep the lock file open, so that no later file can get its inode number. `isStillAt` relies on
-  // that.
+  // Keep the lock file open, so that no later file can get its inode number, which `isStillAt`
+  // compares.
   const file = created ?? (await open(lockPath, 'r').catch(() => undefined));
+  // The operating system's lock. `held`: another command has it. `unavailable`: this system cannot
+  // lock the file.
   let lock: FileLock | 'held' | 'unavailable' = 'unavailable';
   const release = async (): Promise<void> => {
     if (typeof lock === 'object') await lock.close();

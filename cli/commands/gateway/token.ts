@@ -1,5 +1,6 @@
 // `kvctl token` adds, lists and removes the tokens with which clients of a gateway choose an
-// identity.
+// identity. An identity is a TLS certificate and its private key, in one PEM file or in a folder.
+// The hashes of its tokens are stored in a token file beside it.
 
 import { existsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -17,6 +18,8 @@ import {
   type TokenFile,
 } from '../../gateway/token-file.js';
 import { lockTokenFile } from './token-lock.js';
+
+const GROUP_AND_OTHERS_READ = 0o044;
 
 const IDENTITY_ARGUMENT = ['<file>', 'identity file, such as clients/shop.pem'] as const;
 const COLUMNS: readonly Column<{ id: string; createdAt: string }>[] = [
@@ -96,6 +99,8 @@ function locateTokenFile(
 ): Record<'path' | 'name' | 'role' | 'identityFile', string> {
   const source = openIdentity(identityPath);
   const { name, role } = source.identity.holder;
+  // An identity can also be given as PEM text, which begins with dashes. Otherwise `label` is its
+  // path.
   if (source.pathOrPem.includes('-----')) throw usageError('file: must be a path, not PEM text');
   return { path: tokenFileOf(source.label), name, role, identityFile: source.label };
 }
@@ -107,7 +112,7 @@ function locateTokenFile(
 function choosePermissions(identityPath: string): Permissions {
   const isFolder = statSync(identityPath).isDirectory();
   const { uid, gid, mode } = statSync(isFolder ? join(identityPath, 'tls.key') : identityPath);
-  return { uid, gid, mode: PRIVATE_FILE_MODE | (mode & 0o044) };
+  return { uid, gid, mode: PRIVATE_FILE_MODE | (mode & GROUP_AND_OTHERS_READ) };
 }
 
 /**

@@ -104,6 +104,7 @@ Examples:
         const { signal } = stopped;
         try {
           const range = { prefix, consistency: settings.consistency, signal };
+          // `kv.scan` has no option for salvaging, so that mode uses the SDK's internal scan.
           const entries = options.salvage
             ? (scanEntries(viewOf(kv), range, 'salvage') as AsyncIterable<Entry<Uint8Array>>)
             : kv.scan(range);

@@ -75,8 +75,9 @@ export function listUsedFields(plan: ImportPlan): string[] {
 }
 
 /**
- * Returns whether the record's `base64` field marks its `value` field as encoded. Returns undefined
- * if there is no valid flag, or if the plan does not store the `value` field.
+ * A record may have a field `base64`, which says that its field `value` is encoded in base64.
+ * Returns that flag, or undefined if it is absent or invalid, or if the plan does not store the
+ * field `value`.
  */
 export function parseBase64Mark(
   { key, valueField }: ImportPlan,
@@ -136,7 +137,8 @@ function extractValue(
   if (valueField === undefined) return Buffer.from(json, 'utf8');
   const value = fieldOf(record, valueField);
   if (value === undefined) return `has no field "${valueField.join('.')}"`;
-  // Other values are stored as JSON, as they were written. Parsed numbers would lose digits.
+  // A value that is not a string is stored as its original JSON text, because parsed numbers could
+  // lose digits.
   const text = typeof value === 'string' ? value : findFieldText(json, valueField);
   return jsonToBytes(text) ?? 'its value contains an unpaired surrogate';
 }
@@ -149,8 +151,9 @@ function decodeBase64(text: string): Uint8Array | string {
 }
 
 /**
- * The first that applies wins: the TTL for leased keys, the fields named by options, the built-in
- * fields (such as `expiresAt` and `ttl`), and `--ttl`. Undefined means no expiry.
+ * Returns the expiry from the first source that applies: the TTL for leased keys, the fields named
+ * by options, the built-in fields (such as `expiresAt` and `ttl`), and `--ttl`. Undefined means no
+ * expiry.
  */
 function extractExpiry(
   plan: ImportPlan,

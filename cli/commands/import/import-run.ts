@@ -136,12 +136,13 @@ export async function checkExpiryFields(
   plan: ImportPlan,
   source: SourceOptions,
 ): Promise<void> {
-  // `UnusedFields` also tracks which expiry fields have appeared in a record.
+  // `UnusedFields` examines records for fields that the import ignores, and also tracks whether the
+  // named expiry fields have appeared. With no such field named, there is nothing to wait for.
   const unusedFields = new UnusedFields(plan);
   const isPipe = stats === undefined;
   if (isPipe || unusedFields.hasSeenExpiryFields) return;
-  // The empty message is for a missing path, which cannot occur here.
-  const input = openInput(path, '');
+  // Open the file a second time, so that the import itself still reads from the start.
+  const input = openInput(path, /* missingInputMessage */ '');
   let hasRecords = false;
   let advice: string | undefined;
   try {
@@ -210,6 +211,8 @@ async function pumpRecords(
           capacityFreed = offer();
         }
       } else {
+        // If even the first record is unusable, an option may be missing, which `suggestOption`
+        // names.
         const advice = index === 0 ? suggestOption?.() : undefined;
         importProgress.recordRejected(index, advice ? `${entry.reason}. ${advice}` : entry.reason);
       }

@@ -227,6 +227,7 @@ function buildImportPlan(options: ImportOptions): ImportPlan {
 function isDump({ key, value, ttlField, expiresField }: ImportOptions): boolean {
   const isExportFormat = key === undefined;
   const hasExpiryField = (ttlField ?? expiresField) !== undefined;
+  // `--value value` stores a field named `value`, as the records of a key-value store have.
   return isExportFormat || value === 'value' || hasExpiryField;
 }
 

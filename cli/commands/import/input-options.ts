@@ -65,9 +65,14 @@ export function parseSeparator(text: string): string {
 
 /** Parses `--columns`. The text is a CSV row, so a name in double quotes may contain a comma. */
 export function parseColumns(text: string): readonly string[] {
-  const row = new CsvCells(',', true);
+  const row = new CsvCells(',', /* isPadded */ true);
   const { cells } = row;
-  if (row.add(text, '') === 'ended' && !cells.includes('') && new Set(cells).size === cells.length)
+  // `add` fills `cells`, and returns `ended` if the text is a complete, well-formed row.
+  if (
+    row.add(text, /* lineBreak */ '') === 'ended' &&
+    !cells.includes('') &&
+    new Set(cells).size === cells.length
+  )
     return cells;
   throw new InvalidArgumentError('It must be different names, separated by commas.');
 }

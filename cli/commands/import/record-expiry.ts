@@ -72,9 +72,9 @@ export function suggestExpiryOption(path: readonly string[], value: unknown): st
     return formatExpiryOption({ kind, path, unit: undefined });
   }
   const name = path.at(-1) as string;
-  // A current Unix time is above 1e9 and below 1e11 in seconds, and above 1e12 in milliseconds.
-  // Redis's PTTL and PEXPIRE count milliseconds.
-  // The guess uses the field's name (`ttlMs`, `expires_at`) and the size of the number.
+  // The guess uses the field's name (`ttlMs`, `expires_at`, or Redis's PTTL and PEXPIRE, which
+  // count milliseconds) and the size of the number. A current Unix time is between 1e9 and 1e11 in
+  // seconds, and above 1e12 in milliseconds.
   const isMs = /(?:ms|millis)$|^p(?:ttl|expire)/i.test(name) || number >= 1e11;
   const isTime = /at(?:_?ms)?$/i.test(name) || number >= (isMs ? 1e12 : 1e9);
   const option = formatExpiryOption({
