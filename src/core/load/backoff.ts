@@ -11,8 +11,8 @@ export interface Backoff {
 export const NO_JITTER = 1;
 
 /**
- * The wait in ms before a retry; `retry` is 0 for the first one. `fraction` is a random number in
- * [0, 1).
+ * The wait in ms before a retry; `retry` is 0 for the first one. `fraction` scales the bound,
+ * and is usually a random number in [0, 1).
  *
  * Callers that failed together would retry together, and collide again. So the wait is random
  * between 0 and the bound ("full jitter": Brooker, "Exponential Backoff and Jitter", 2015).
