@@ -12,7 +12,7 @@ export function buildCellRows(status: ClusterStatus): CellRow[] {
   const replicaIdSets = listReplicaIdSets(status);
   return listCells(status.cluster.members).map((cell) => {
     const members = idsOf(cell.members);
-    // A complete cell has one member per replica, so a missing member partitionCounts as not serving.
+    // A complete cell has one member per replica, so a missing member counts as not serving.
     const completeSize = Math.max(members.length, status.cluster.replicationFactor);
     const partitionCounts = members.map(
       (id) => replicaIdSets.filter((ids) => ids.includes(id)).length,
