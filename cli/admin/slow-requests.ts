@@ -109,7 +109,6 @@ export function formatSlowRequestDetails({
     // A commit waits in a queue, looks up the stored versions of its keys, and syncs its writes.
     const phases = { sync: syncMs, lookup: lookupMs, queue: tookMs - lookupMs - syncMs };
     for (const [phase, ms] of Object.entries(phases)) {
-      // A twentieth is 5%.
       if (ms > tookMs / 20) parts.push(`${phase} ${formatMs(ms)}`);
     }
     // `writes` includes the request's own.

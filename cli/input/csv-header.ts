@@ -73,8 +73,7 @@ export class CsvHeaderSearch {
       return undefined;
     }
     const rowText = this.#pendingText + text;
-    // Try each separator. Cells are trimmed, and the whole row is parsed again from its
-    // start.
+    // Try each separator. Cells are trimmed, and the whole row is parsed again from its start.
     let hasOpenQuote = false;
     for (const separator of this.#separators) {
       const row = new CsvCells(separator, /* isPadded */ true);

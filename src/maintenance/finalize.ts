@@ -151,7 +151,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     return `${advised}, or continue without them: \`kvctl cluster finalize --dead ${missing.join()}\``;
   }
 
-  /** Whether this node has only ever run this release, and has features that are not final yet. */
+  /** Whether this process started as a new node, and has features that are not final yet. */
   #isNewAndPending(): boolean {
     const { features } = this.options.replica;
     return features.isNew && listPendingFeatures(features.report).length > 0;

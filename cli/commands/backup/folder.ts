@@ -81,7 +81,6 @@ export async function* gunzipChunks(
   name: string,
   source: Readable | AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
-  // The name of an incremental backup contains `-changes.`.
   const chunkSize = name.includes('-changes.') ? INCREMENT_CHUNK_BYTES : CHUNK_BYTES;
   try {
     // The pipeline's last stream throws the errors of both streams.

@@ -32,7 +32,6 @@ export async function withSingleFile(
 ): Promise<void> {
   const name = path === '-' ? 'the input' : path;
   await using handle = await (isFile ? open(path) : spool(path));
-  // Read one byte from position 0.
   const { buffer: firstByte } = await handle.read(Buffer.alloc(1), 0, 1, 0);
   const isGzip = firstByte[0] === GZIP_FIRST_BYTE;
   const readText = () =>

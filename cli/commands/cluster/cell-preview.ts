@@ -11,7 +11,6 @@ import { findCellProblem } from '../../admin/findings/cell-findings.js';
 
 /** Warns if the change leaves cells that are not whole, and states the resulting load. */
 export function listCellWarnings(before: Roster, after: Roster, change: MemberChange): string[] {
-  // A problem has a description (`sentence`) and `advice`.
   const problem = findCellProblem(after);
   if (problem === undefined) return [];
   const warning = `The cells will not be whole: ${describeLoad(before, after)}`;

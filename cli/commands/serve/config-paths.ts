@@ -57,9 +57,9 @@ export function resolveDataFolder(setting: PathSetting, warn: (line: string) => 
 }
 
 /**
- * Resolves the `identity` setting, the node's TLS key and certificate. It may also be PEM text or
- * a context name, which is short for a saved identity (`prod` for `~/.quorate/prod.pem`), which are
- * returned unchanged.
+ * Resolves the `identity` setting, the node's TLS key and certificate. PEM text is returned
+ * unchanged, and so is a context name, which is short for a saved identity (`prod` for
+ * `~/.quorate/prod.pem`).
  */
 export function resolveIdentityPath(setting: PathSetting, warn: (line: string) => void): string {
   const { path } = setting;

@@ -56,7 +56,6 @@ async function readWithPermit<T>(
   const { connection, profile } = viewOf(kv);
   const window = getWindow(connection);
   const nowMs = connection.nowMs();
-  // The arguments are the start time and the deadline.
   const permit = new Permit(nowMs, nowMs + profile.read.timeoutMs);
   permit.bytes = keyCount;
   window.enter(permit, nowMs);

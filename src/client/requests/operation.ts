@@ -250,7 +250,6 @@ export abstract class ClientOperation<R = unknown>
     this.shared.window.markInFlight(this);
     if (this.hasWaited) this.updateVersion('waited-for-permit');
     const remainingMs = this.deadlineMs - nowMs;
-    // `| 0` truncates to whole milliseconds.
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
     if (remainingMs > 0 && !this.#exceedsLatestTime(this.version)) this.begin(nowMs);
     else this.timeOut();

@@ -4,7 +4,7 @@
 // 1. Promised: new writes at or below it are rejected.
 // 2. Sealed: so are *copies*, the records that repair brings from other replicas, unless their
 //    sender has committed the horizon.
-// 3. Committed: tombstones below it are *hidden*, which means that they count as absent.
+// 3. Committed: tombstones at or below it are *hidden*, which means that they count as absent.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
 import { invariant } from '../../core/invariant.js';

@@ -178,7 +178,6 @@ export class HiddenRecords {
     }
     for await (const [entryKey, record] of this.#read(toRead)) {
       classify(entryKey, record);
-      // Remove the records collected so far whenever they reach the size limit.
       if (hiddenBytes < MAX_REMOVAL_BYTES) continue;
       while (hidden.size > 0) await this.#removeSome(hidden, changeSeq);
       hiddenBytes = 0;

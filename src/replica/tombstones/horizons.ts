@@ -166,7 +166,7 @@ export class Horizons {
     if (problem !== undefined) return problem;
     const { partition, horizon, promised } = request;
     // `promised` is the horizon that the caller had the replicas promise. If this replica has
-    // promised another since, a different node has taken over, and the commit is refused.
+    // promised another since, a later vote has taken over, and the commit is refused.
     const committed = commitHorizon(this.#table.of(partition), horizon, promised);
     if (committed === undefined) return NOT_SEALED;
     const response = await this.#setAndPersist(partition, committed);
@@ -182,7 +182,7 @@ export class Horizons {
     const problem = checkRequest(request);
     if (problem !== undefined) return problem;
     const { partition, horizon, promised } = request;
-    // As in `commit`, `promised` reveals whether a different node has taken over.
+    // As in `commit`, `promised` reveals whether a later vote has taken over.
     const released = releaseHorizon(this.#table.of(partition), horizon, promised);
     if (released === undefined) return OTHER_PROMISE;
     return this.#setAndPersist(partition, released);

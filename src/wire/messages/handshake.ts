@@ -149,7 +149,6 @@ function describeDifferences(hello: v1.Hello, nodeId: string, facts: ClusterFact
     const members = membersFromWire(hello.members);
     const there = formatMembers(members);
     if (here !== there) differences.push(`the members differ (${here} here, ${there} there)`);
-    // `cellOf` returns a member's cell, if it has one.
     else if (members.some(cellOf) !== facts.members.some(cellOf))
       differences.push(
         `of the two, only ${members.some(cellOf) ? hello.nodeId : nodeId} runs with --cells`,

@@ -89,7 +89,7 @@ export class Leases {
     const startMs = this.#connection.nowMs();
     const lease = await acquireLease(this.#kv, this.#connection, config);
     // The remote holder counts `validForMs` from before this call, but the TTL began only after the
-    // wait. `detach` stops the renewals here, and returns when the lease was written.
+    // wait. `detach` stops the renewals here, and returns the time of the write.
     const waitedMs = lease.detach() - startMs;
     const validForMs = Math.floor((waitedMs + config.ttlMs) * HOLD_TTL_FRACTION);
     return { token: lease.token, validForMs };

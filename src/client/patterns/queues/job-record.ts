@@ -142,7 +142,7 @@ export async function moveUnreadableJob(
   try {
     await unreadable.put(key, value.value);
     await dead.put(key, { attempts: 0, error, failedAtMs: connection.stamp().wallMs });
-    await jobs.cas(key, { expect: { version } }, /* delete */ undefined);
+    await jobs.cas(key, { expect: { version } }, /* next */ undefined);
   } catch (cause) {
     if (isTransient(cause)) throw cause;
     return new KvError('INVALID_ARGUMENT', `${problem}, and could not be set aside.`, { cause });

@@ -73,7 +73,6 @@ export function createSaga<I, V>(
     retries: checkInteger('retries', retries, 0, 1_000_000),
     leaseMs: checkInteger('leaseMs', leaseMs, 100, DAY_MS),
     keepMs: checkInteger('keepMs', keepMs, 60_000, MAX_TTL_MS),
-    // Uses the first that exists: the application's `onError`, `warn`, or a general warning.
     report(error, warn) {
       if (onError) callGuarded(connection, () => onError(error), 'An onError');
       else if (warn) warn();

@@ -358,7 +358,7 @@ export class CallGroup<T = unknown, R = unknown> {
     const permit = (this.#permit = new Permit(
       connection.nowMs(),
       deadlineMs,
-      /* priority */ this.first.arrivedMs,
+      /* startedMs */ this.first.arrivedMs,
       this.retry.plan.timeoutMs,
     ));
     getRequestState(connection).commits.enter(permit, permit.arrivedMs);
