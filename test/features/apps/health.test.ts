@@ -40,7 +40,7 @@ test('ping fails if only some keys have lost their majority', () =>
     const kv = await sim.connect();
     // Crash two of the three replicas of one key. Three of the five nodes stay up.
     const [first = '', second = ''] = kv.preferenceOf('k');
-    for (const id of [first, second]) sim.machine(id).crash(/* power failure */ false);
+    for (const id of [first, second]) sim.machine(id).crash(/* powerLoss */ false);
     expect(await listWorkingLevels(kv)).toEqual(['ONE']);
   }));
 

@@ -27,9 +27,9 @@ function countReads({ world }: SimCluster): number {
 async function seeOnOneReplica(sim: SimCluster, kv: Kv<string>) {
   await sim.store(['n1'], 'cart', 'lamp');
   const session = kv.session();
-  for (const id of ['n2', 'n3']) sim.machine(id).crash(/* power failure */ false);
+  for (const id of ['n2', 'n3']) sim.machine(id).crash(/* powerLoss */ false);
   const { version } = (await session.getEntry('cart')) as { version: Version };
-  sim.machine('n1').crash(/* power failure */ false);
+  sim.machine('n1').crash(/* powerLoss */ false);
   await start(sim, ['n2', 'n3']);
   return { session, version };
 }
@@ -54,7 +54,7 @@ test.each([
     const { session } = await seeOnOneReplica(sim, await sim.connect());
     const token = await session.token();
     // n1 is down already.
-    for (const id of lost.slice(1)) sim.machine(id).crash(/* power failure */ false);
+    for (const id of lost.slice(1)) sim.machine(id).crash(/* powerLoss */ false);
     await startEmpty(sim, lost);
     const kv = await sim.connect();
 

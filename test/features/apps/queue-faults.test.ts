@@ -109,7 +109,7 @@ test.each(['q', 'other'])(
         const client = await startClient(sim, `life${processNumber}`);
         const handler = async (data: string): Promise<void> => {
           await sim.sleep(data === 'crash' ? 100 : 200);
-          if (data === 'crash') client.process.kill(/* power failure */ false);
+          if (data === 'crash') client.process.kill(/* lostInFlight */ false);
           else if (client.process.alive) done.push(data);
         };
         for (const one of new Set(['q', name]))
@@ -254,7 +254,7 @@ test('with retries: 0, no job runs twice, even if the process crashes while it r
     for (const processNumber of upTo(2)) {
       const client = await startClient(sim, `life${processNumber}`);
       const handler = (n: unknown) => {
-        if (runs.push(n) === 3) client.process.kill(/* power failure */ false);
+        if (runs.push(n) === 3) client.process.kill(/* lostInFlight */ false);
         return sim.sleep(500);
       };
       client.kv.queue('q').work(handler, { concurrency: 3, retries: 0, leaseMs: 1_000 });

@@ -40,7 +40,7 @@ test('a busy counter restarts once per window, and its additions need no reads',
 test('a busy counter expires even if one node is too old to add with a TTL', () =>
   withSimCluster(3, {}, async (sim) => {
     const older = sim.machine('n1');
-    older.crash(/* power failure */ false);
+    older.crash(/* powerLoss */ false);
     older.knows = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
     older.start();
     await sim.until(() => older.node?.replica.connected === true);

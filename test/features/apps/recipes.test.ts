@@ -144,7 +144,7 @@ test('service discovery keeps its list while it is cut off, and then drops the s
     const [, crashing, leaving] = [await start('a'), await start('b'), await start('c')];
     const lines: string[] = [];
     const api = await discovery(await sim.connect(), (line) => lines.push(line)).discover('api');
-    sim.machine('n2').crash(/* power failure */ false);
+    sim.machine('n2').crash(/* powerLoss */ false);
     const restoreLink = cutLink(sim);
     await crashing.kv.close();
     await leaving.deregister();

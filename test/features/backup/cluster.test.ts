@@ -63,7 +63,7 @@ test('a snapshot of five nodes is unchanged by later writes, expiry, tombstone G
     await Promise.all([kv.delete('k100'), kv.put('k101', 'new'), kv.put('later', 'v')]);
     // Long enough for the replicas to drop the tombstone.
     await sim.sleep(200_000);
-    sim.machine('n2').crash(/* power failure */ false);
+    sim.machine('n2').crash(/* powerLoss */ false);
     expect(await readSnapshot(snapshot)).toEqual(then);
   }));
 
@@ -107,10 +107,10 @@ test('a quarantined node holds no snapshot, and a minority can neither serve nor
     await sim.until(() => sim.node('n3').clockWatch.quarantined());
     const snapshot = await holdSnapshotVia(kv, RETRY_FOR_MS);
     expect(snapshot.holders).toEqual(['n1', 'n2']);
-    sim.machine('n2').crash(/* power failure */ false);
+    sim.machine('n2').crash(/* powerLoss */ false);
     await sim.sleep(100);
     await expect(readSnapshot(snapshot)).rejects.toMatchObject({ code: 'STALE' });
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await expect(holdSnapshotVia(kv, RETRY_FOR_MS)).rejects.toMatchObject({ code: 'NO_QUORUM' });
   }));
 
@@ -230,7 +230,7 @@ test('after a restart of all nodes a backup resumes, and saves every key as of t
       async onKeys(keys) {
         if (keys < 50 || restarts++ > 0) return;
         await Promise.all([kv.put('k100', 'new'), kv.delete('k101')]);
-        for (const node of sim.world.nodes) node.crash(/* power failure */ false);
+        for (const node of sim.world.nodes) node.crash(/* powerLoss */ false);
         for (const node of sim.world.nodes) node.start();
         await sim.sleep(10_000);
       },
@@ -435,7 +435,7 @@ test('a restore waits out a lost quorum, overwrites a delete whose version is in
     await kv.delete('k100');
     const cached = await other.cached();
     const down = sim.world.nodes.slice(1);
-    for (const node of down) node.crash(/* power failure */ false);
+    for (const node of down) node.crash(/* powerLoss */ false);
     const restoring = restoreInto(kv, backups.chain);
     // The outage lasts longer than a request may take, so the restore must retry.
     await sim.sleep(8_000);

@@ -27,7 +27,7 @@ beforeAll(() =>
       // Restart in the middle of each of the first two attempts, which pass this range once.
       if (keys < 10 || keys > 14 || restarts++ > 1) return;
       await kv.delete(`k${restarts}`);
-      for (const node of sim.world.nodes) node.crash(/* power failure */ false);
+      for (const node of sim.world.nodes) node.crash(/* powerLoss */ false);
       for (const node of sim.world.nodes) node.start();
       await sim.sleep(10_000);
     };

@@ -71,7 +71,7 @@ test.each([
       await storeRound(sim, ALL, ADD, begun);
       const snapshot = await holding;
       // Without the only replica that has the first record, the scan must fail.
-      if (replicasReached === 1) sim.machine('n1').crash(/* power failure */ false);
+      if (replicasReached === 1) sim.machine('n1').crash(/* powerLoss */ false);
       const reading = collect(snapshot.scan(NO_BYTES, NO_BYTES, /* valuesAfterMs */ () => 0));
       const found = await reading.then(
         (pages) => Buffer.from(pages.flat()[0]?.value ?? NO_BYTES).toString(),

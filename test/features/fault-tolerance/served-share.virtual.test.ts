@@ -32,7 +32,7 @@ test.each([
     return withChangingCluster({ zones, replication, spares: 0 }, async (sim) => {
       await sim.sleep(2_000);
       const kv = await sim.connect();
-      for (const id of down) sim.machine(id).crash(/* power failure */ true);
+      for (const id of down) sim.machine(id).crash(/* powerLoss */ true);
       // Let the others notice the crashes.
       await sim.sleep(5_000);
       for (const level of CONSISTENCY_LEVELS) {

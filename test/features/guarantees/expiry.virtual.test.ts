@@ -46,7 +46,7 @@ describe.each(NODES)('when %s is down', (id) => {
     'for weeks, it brings back nothing that any kind of write has deleted meanwhile',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(/* power failure */ true));
+      await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true));
       await scene.untilWriteDeadline();
       await Promise.all(startEveryWrite(kv, { value: undefined }));
       await sim.sleep(2_000);
@@ -65,7 +65,7 @@ describe.each(NODES)('when %s is down', (id) => {
     'from the middle of a delete, its values do not reappear',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(/* power failure */ true), {
+      await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true), {
         value: undefined,
       });
       await scene.untilWriteDeadline();
@@ -84,7 +84,7 @@ describe.each(NODES)('when %s is down', (id) => {
     'expired values are freed without it, and no older values return',
     async (scene) => {
       const { sim, kv } = scene;
-      await scene.interrupt(() => sim.machine(id).crash(/* power failure */ true), SHORT_LIVED);
+      await scene.interrupt(() => sim.machine(id).crash(/* powerLoss */ true), SHORT_LIVED);
       await sim.sleep(15_000);
       const stored = others.flatMap((other) => KEYS.map((key) => valueOn(sim, other, key)));
       expect(stored).not.toContain('new');

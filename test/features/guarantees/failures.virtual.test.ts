@@ -72,7 +72,7 @@ describe.each(['n1', 'n3'])('when %s', (id) => {
       await scene.kv.put('unrelated', '', { consistency: 'ALL' });
       await scene.sim.sleep(3_000);
       await scene.interrupt(() => {
-        machine.crash(/* power failure */ true);
+        machine.crash(/* powerLoss */ true);
         lose(machine, earlier);
         machine.start();
       });
@@ -84,7 +84,7 @@ describe.each(['n1', 'n3'])('when %s', (id) => {
       await restart(scene);
       await sim.until(() => sim.serves(id));
       // With the other holder gone, only the rebuilt node can have the write.
-      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(/* power failure */ true);
+      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(/* powerLoss */ true);
       await scene.expectWritesKept();
     });
 
@@ -112,7 +112,7 @@ describe.each(['n1', 'n3'])('when %s', (id) => {
       // Wait until the corrupt records are repaired. Then crash the other holder, so that reads
       // need them.
       await sim.until(() => !sim.world.isAbstaining());
-      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(/* power failure */ true);
+      sim.machine(id === 'n1' ? 'n3' : 'n1').crash(/* powerLoss */ true);
       await scene.expectWritesKept(kv);
     });
 
@@ -166,7 +166,7 @@ describe.each(['n1 n2 n3', 'n1 n3', 'n2 n3'])('when %s lose power', (ids) => {
   testAfterEachWrite('nothing acknowledged is lost, and no operator is needed', async (scene) => {
     const { sim } = scene;
     await scene.interrupt(() => {
-      for (const id of ids.split(' ')) sim.machine(id).crash(/* power failure */ true);
+      for (const id of ids.split(' ')) sim.machine(id).crash(/* powerLoss */ true);
     });
     await sim.sleep(1_000);
     heal(sim);

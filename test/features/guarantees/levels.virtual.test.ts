@@ -106,7 +106,7 @@ describe.each(['n1', 'n2'])('through %s', (via) => {
   testAfterEachWrite('ALL and THREE fail while a replica is down, and TWO works', async (scene) => {
     const { sim } = scene;
     const { kv } = await connectOnlyTo(sim, via);
-    await scene.interrupt(() => sim.machine('n3').crash(/* power failure */ true));
+    await scene.interrupt(() => sim.machine('n3').crash(/* powerLoss */ true));
     const results = (['ALL', 'THREE', 'TWO'] as const).flatMap((consistency, at) => [
       resultOf(kv.put(KEYS[at] as string, 'next', { consistency })),
       resultOf(kv.get(KEYS[at] as string, { consistency })),

@@ -121,7 +121,7 @@ describe('a LINEARIZABLE get of a key that its node is committing', () => {
 
   test('fails like any other get if no majority is left, and reports how many replicas it needed', () =>
     onNodes('abc', async (sim) => {
-      for (const id of ['n2', 'n3']) sim.machine(id).crash(/* power failure */ false);
+      for (const id of ['n2', 'n3']) sim.machine(id).crash(/* powerLoss */ false);
       await sim.sleep(NOTICE_CRASH_MS);
       void commit(sim, 'n1', transactionOf(sim, { a: 'new' }));
       expect(
@@ -183,7 +183,7 @@ test('a write at ONE that fails because of a stage is not advised to lower its l
     const kv = (await sim.connect()).with({ zone: 'a' });
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'new' }));
     // n1 restarts alone with its stage, which it cannot decide without a majority.
-    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(/* power failure */ true);
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(/* powerLoss */ true);
     sim.machine('n1').start();
     resume();
     // A node that starts alone waits 30 s (`RESTART_WAIT_MS`) for the others before it serves.

@@ -128,7 +128,7 @@ test("a node that is cut off places no intent, even if it has the key's ballot l
 test('reads that wait for the keys do not abort a commit whose majority is slow to vote', () =>
   onNodes('abc', async (sim) => {
     const update = await setUpUpdate(sim);
-    sim.machine('n3').crash(/* power failure */ true);
+    sim.machine('n3').crash(/* powerLoss */ true);
     await sim.sleep(NOTICE_CRASH_MS);
     sim.machine('n2').pause();
     const result = commit(sim, 'n1', update);
@@ -165,7 +165,7 @@ testSafeguard('a withdrawn vote does not count toward a majority', {
       const update = await setUpUpdate(sim);
       const stages = holdBack(sim, 'stage', 'n2');
       holdBack(sim, 'write', 'n2');
-      sim.machine('n3').crash(/* power failure */ true);
+      sim.machine('n3').crash(/* powerLoss */ true);
       await sim.sleep(NOTICE_CRASH_MS);
       const result = commit(sim, 'n1', update);
       await sim.until(() => stagedOn(sim) === 'n1');
@@ -212,7 +212,7 @@ test('a stage whose vote was withdrawn is aborted by recovery if its node crashe
     const [stages, drops] = [holdBack(sim, 'stage', 'n2 n3'), holdBack(sim, 'drop')];
     await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', SHORT_TIMEOUT_MS) });
     await sim.until(() => drops.calls.length > 0);
-    sim.machine('n1').crash(/* power failure */ true);
+    sim.machine('n1').crash(/* powerLoss */ true);
     for (const calls of [stages, drops]) calls.stop();
     expect(stagedOn(sim)).toBe('n1');
     sim.machine('n1').start();

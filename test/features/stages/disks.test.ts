@@ -151,7 +151,7 @@ testSafeguard('a stage that reaches the disk in a failed sync locks its keys', {
       // The stages are on disk, so the first transaction commits, and the rival's check must fail.
       // The restart reveals any stage that the replicas have overlooked.
       const rival = await commit(sim, 'n2', transactionOf(sim, { a: 'rival' }, { a: 'old' }));
-      for (const id of ALL) sim.machine(id).crash(/* power failure */ false);
+      for (const id of ALL) sim.machine(id).crash(/* powerLoss */ false);
       for (const id of ALL) sim.machine(id).start();
       return [rival, await readSettled(sim)];
     }),
@@ -230,7 +230,7 @@ async function restartDamaged(sim: SimCluster, ...ids: string[]): Promise<string
   const update = await setUpUpdate(sim);
   const resume = await commitUnreleased(sim, update);
   for (const id of ids) {
-    sim.machine(id).crash(/* power failure */ true);
+    sim.machine(id).crash(/* powerLoss */ true);
     damageStage(sim, id);
     sim.machine(id).start();
   }

@@ -39,14 +39,14 @@ async function injectFault(sim: ChangingCluster, stream: Stream): Promise<void> 
     'hanging writes',
   ]);
   const folder = disk.backup();
-  if (fault === 'power failure') machine.crash(/* power failure */ true);
+  if (fault === 'power failure') machine.crash(/* powerLoss */ true);
   if (fault === 'wiped disk') sim.wipe(id);
   if (fault === 'damaged record') sim.damage(id, stream.pick(COUNTERS));
   if (fault === 'failing syncs') disk.failureChance = 0.3;
   if (fault === 'hanging writes') disk.hangs = 'writes';
   await sim.sleep(stream.below(MAX_FAULT_MS));
   if (fault === 'old folder') {
-    machine.crash(/* power failure */ true);
+    machine.crash(/* powerLoss */ true);
     disk.restore(folder, 'damaged');
   }
   Object.assign(disk, { failureChance: 0, hangs: 'nothing' });

@@ -52,7 +52,7 @@ async function loseStages(sim: SimCluster, ...victims: string[]): Promise<Transa
   const update = await setUpUpdate(sim);
   const ids = sim.world.nodes.map(({ id }) => id);
   const resume = await commitUnreleased(sim, update, ids.join(' '));
-  for (const id of ids) sim.machine(id).crash(/* power failure */ true);
+  for (const id of ids) sim.machine(id).crash(/* powerLoss */ true);
   for (const { disk } of victims.map((id) => sim.machine(id))) {
     disk.loseLastWrite();
     expect(disk.entries(ALL_STAGES)).toEqual([]);
@@ -218,7 +218,7 @@ test('recoveries that fail for another reason do not count toward the wait for a
     await sim.sleep(RESTART_WAIT_MS + 1_000);
     // Only now does n3 go missing, for about 2 s, while decisions can be stored again. The
     // recoveries must wait for n3 instead of aborting.
-    sim.machine('n3').crash(/* power failure */ true);
+    sim.machine('n3').crash(/* powerLoss */ true);
     await sim.sleep(100);
     writes.clear();
     await sim.sleep(2_000);

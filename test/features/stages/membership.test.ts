@@ -92,7 +92,7 @@ async function commitWithoutRelease(sim: ChangingCluster): Promise<void> {
 /** Restarts all nodes with a version of the software that knows these features. */
 async function installVersion(sim: ChangingCluster, knows: readonly string[]): Promise<void> {
   for (const machine of sim.world.nodes) {
-    machine.crash(/* power failure */ false);
+    machine.crash(/* powerLoss */ false);
     machine.knows = knows;
     machine.start();
   }
@@ -110,10 +110,10 @@ function stageAlways(): void {
  * forgets the decisions that it has made as a coordinator.
  */
 async function rescue(sim: ChangingCluster, ...lost: string[]): Promise<unknown> {
-  sim.machine('n1').crash(/* power failure */ true);
+  sim.machine('n1').crash(/* powerLoss */ true);
   sim.machine('n1').start();
   await sim.sleep(NOTICE_MS);
-  for (const id of lost) sim.machine(id).crash(/* power failure */ true);
+  for (const id of lost) sim.machine(id).crash(/* powerLoss */ true);
   await sim.sleep(NOTICE_MS);
   return sim.begin({ kind: 'rescue', lost, absent: [] });
 }
@@ -129,13 +129,13 @@ async function returnAfterChange(
   key: string,
   stopRefusingWrites: () => void,
 ): Promise<string | undefined> {
-  sim.machine('n3').crash(/* power failure */ true);
+  sim.machine('n3').crash(/* powerLoss */ true);
   await sim.sleep(NOTICE_MS);
   await sim.change(change);
   expect(stagedOn(sim)).toBe('n3');
 
   // While n1 is down, the read may fail, but n2 and n3 must not report the key as absent.
-  sim.machine('n1').crash(/* power failure */ false);
+  sim.machine('n1').crash(/* powerLoss */ false);
   stopRefusingWrites();
   sim.machine('n3').start();
   await sim.until(() => stagedOn(sim) === '' && sim.node('n3').replica.connected);
@@ -373,7 +373,7 @@ test('if a survivor loses its disk during a rescue, --trust-folder completes the
     resume();
     const n2 = sim.machine('n2');
     await sim.until(() => n2.node?.replica.servingState.reason.includes('--trust-folder') === true);
-    n2.crash(/* power failure */ false);
+    n2.crash(/* powerLoss */ false);
     // Restart n2 with --trust-folder.
     n2.seeded = { trustFolder: true };
     n2.start();

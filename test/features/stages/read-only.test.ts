@@ -174,7 +174,7 @@ test('a salvage waits for a slow replica rather than save an older value', () =>
     const kv = await sim.connect();
     await sim.store(ALL, 'a', 'old');
     await sim.store(['n1', 'n3'], 'a', 'acknowledged');
-    sim.machine('n3').crash(/* power failure */ true);
+    sim.machine('n3').crash(/* powerLoss */ true);
     FAULTS['are full'](sim);
     slowReads(sim, 'n1');
     expect(await salvage(kv.with({ zone: 'b' }))).toEqual(['a=acknowledged']);
@@ -187,7 +187,7 @@ test('a salvage that waits for a slow replica does not wait for its undecided st
     await sim.store(['n1', 'n3'], 'a', 'acknowledged');
     await sim.sleep(CLOCK_TICK_MS);
     const resume = await commitUnreleased(sim, transactionOf(sim, { a: 'undecided' }));
-    sim.machine('n1').crash(/* power failure */ true);
+    sim.machine('n1').crash(/* powerLoss */ true);
     FAULTS['are full'](sim);
     resume();
     slowReads(sim, 'n3');
@@ -204,7 +204,7 @@ test.each(['older', 'absent'])(
       const kv = await sim.connect();
       if (stale === 'older') await sim.store(ALL, 'a', 'old');
       await sim.store(['n1', 'n2'], 'a', 'acknowledged');
-      sim.machine('n2').crash(/* power failure */ true);
+      sim.machine('n2').crash(/* powerLoss */ true);
       FAULTS['are full'](sim);
       sim.damage('n1', 'a');
       await sim.sleep(NOTICE_MS);
@@ -251,7 +251,7 @@ test('a salvage saves everything but an undecided transaction, from the newest r
     const kv = await sim.connect();
     await sim.store(['n1', 'n3'], 'missed by n2', 'value');
     const resume = await commitUnreleased(sim, await setUpUpdate(sim));
-    sim.machine('n1').crash(/* power failure */ true);
+    sim.machine('n1').crash(/* powerLoss */ true);
     FAULTS['are full'](sim);
     resume();
     await expect(listOf(kv.scan())).rejects.toThrow('waiting for a transaction');

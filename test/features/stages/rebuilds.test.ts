@@ -95,7 +95,7 @@ function isRepaired(sim: ChangingCluster, id: string): boolean {
  */
 async function readWithoutN2(sim: ChangingCluster): Promise<unknown> {
   await sim.until(() => isConnected(sim));
-  sim.machine('n2').crash(/* power failure */ false);
+  sim.machine('n2').crash(/* powerLoss */ false);
   return read(sim, 'n3', KEYS);
 }
 
@@ -171,7 +171,7 @@ testSafeguard('a stage in a restored old folder neither overwrites later values 
       );
       // Let the saved folder, which has the stage, become several seconds out of date.
       await sim.sleep(3_000);
-      machine.crash(/* power failure */ true);
+      machine.crash(/* powerLoss */ true);
       machine.disk.restore(folder);
       expect(stagedOn(sim)).toBe('n2');
       // n2 learns that it has lost writes, and is rebuilt. With recovery paused, only the rebuild
@@ -179,7 +179,7 @@ testSafeguard('a stage in a restored old folder neither overwrites later values 
       pauseRecovery();
       machine.start();
       await sim.until(() => isConnected(sim));
-      sim.machine('n1').crash(/* power failure */ false);
+      sim.machine('n1').crash(/* powerLoss */ false);
       return read(sim, 'n2', KEYS);
     }),
   expected: ['later', undefined],

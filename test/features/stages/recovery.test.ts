@@ -83,7 +83,7 @@ describe('if the coordinator dies', () => {
         void commit(sim, 'n1', update);
         await sim.sleep(VOTING_MS);
         expect(stagedOn(sim)).toBe(voters);
-        sim.machine('n1').crash(/* power failure */ true);
+        sim.machine('n1').crash(/* powerLoss */ true);
         for (const calls of held) calls.stop();
         expect(await read(sim, 'n2', KEYS)).toEqual(values);
         await sim.until(() => ['', 'n1'].includes(stagedOn(sim)));
@@ -96,7 +96,7 @@ describe('if the coordinator dies', () => {
   test.each(['n2 n3', 'n1 n3'])('before its release reaches %s, the commit stands', (ids) =>
     onNodes('abc', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim), ids);
-      sim.machine('n1').crash(/* power failure */ true);
+      sim.machine('n1').crash(/* powerLoss */ true);
       resume();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }),
@@ -107,7 +107,7 @@ describe('if the coordinator dies', () => {
       holdBack(sim, 'stage', 'n3');
       const held = [holdBack(sim, 'accept', 'n3'), holdBack(sim, 'release')];
       expect(await commit(sim, 'n1', await setUpUpdate(sim))).toBe('applied');
-      sim.machine('n1').crash(/* power failure */ true);
+      sim.machine('n1').crash(/* powerLoss */ true);
       expect(stagedOn(sim)).toBe('n1 n2');
       for (const calls of held) calls.stop();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
@@ -116,7 +116,7 @@ describe('if the coordinator dies', () => {
   test('together with a second node of five, the commit stands', () =>
     onNodes('abcde', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim), 'n1 n2 n3 n4 n5');
-      for (const id of ['n1', 'n2']) sim.machine(id).crash(/* power failure */ true);
+      for (const id of ['n1', 'n2']) sim.machine(id).crash(/* powerLoss */ true);
       resume();
       expect(await read(sim, 'n3', KEYS)).toEqual(NEW);
     }));
@@ -138,7 +138,7 @@ testSafeguard('an acknowledged commit survives a power failure of all nodes', {
   play: () =>
     onNodes('abc', async (sim) => {
       const resume = await commitUnreleased(sim, await setUpUpdate(sim));
-      for (const id of ALL) sim.machine(id).crash(/* power failure */ true);
+      for (const id of ALL) sim.machine(id).crash(/* powerLoss */ true);
       resume();
       for (const id of ALL) sim.machine(id).start();
       return readSettled(sim);
@@ -234,7 +234,7 @@ test('a replica keeps its stage if a promise blocks the release, and recovers th
     for (const id of ['n2', 'n3']) await promiseOn(sim, id, update);
     await releases.deliver();
     expect([stagedOn(sim), valueOn(sim, 'n2', 'a')]).toEqual(['n2 n3', 'old']);
-    sim.machine('n1').crash(/* power failure */ true);
+    sim.machine('n1').crash(/* powerLoss */ true);
     accepts.stop();
     resume();
     await sim.until(() => stagedOn(sim) === '');

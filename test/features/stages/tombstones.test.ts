@@ -109,13 +109,13 @@ testSafeguard('tombstone GC keeps the decision of a commit by a majority while i
       const releases = holdBack(sim, 'release');
       expect(await commit(sim, 'n1', update)).toBe('applied');
       // The restart makes n1 forget the decision in its memory, so that only the tombstone has it.
-      sim.machine('n1').crash(/* power failure */ true);
+      sim.machine('n1').crash(/* powerLoss */ true);
       sim.machine('n1').start();
       // Ample time for GC to drop the decision, if it wrongly could.
       await sim.sleep(8_000);
       expect(stagedOn(sim)).toBe('n1 n2');
       // Without n1, recovery finds only one stage, and would abort if the decision were gone.
-      sim.machine('n1').crash(/* power failure */ false);
+      sim.machine('n1').crash(/* powerLoss */ false);
       releases.stop();
       resume();
       return read(sim, 'n2', KEYS);

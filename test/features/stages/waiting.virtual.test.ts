@@ -58,7 +58,7 @@ async function keepCommitting(sim: SimCluster, ...keys: string[]): Promise<void>
 }
 
 const FAULTS = {
-  down: (machine) => machine.crash(/* power failure */ true),
+  down: (machine) => machine.crash(/* powerLoss */ true),
   frozen: (machine) => machine.pause(),
   'cut off': ({ id }, sim) => cutOff(sim, id),
   'unable to sync': ({ disk }) => void (disk.hangs = 'writes'),

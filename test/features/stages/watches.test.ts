@@ -43,7 +43,7 @@ describe.each(['the feeder', 'the replica that the feeder compares with'])(
             'applied',
           );
           const committedMs = sim.wallMs;
-          sim.machine(coordinator).crash(/* power failure */ true);
+          sim.machine(coordinator).crash(/* powerLoss */ true);
           // Comparisons run meanwhile, while the stage is still undecided.
           await sim.sleep(2_500);
           expect(stagedOn(sim)).toBe([coordinator, holder].sort().join(' '));

@@ -57,7 +57,7 @@ describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) =
         await delayed.untilHeld();
         await overtake(kv);
         setClocks(sim, aheadMs);
-        // Gives the nodes time to adjust to a jump of the clocks.
+        // The jump quarantines each node until it has pinged its peers again.
         await sim.sleep(aheadMs && 3_000);
         delayed.release();
         await appending;

@@ -2,10 +2,11 @@
 // cluster is simulated.
 //
 // A *commit* is the key `stream/NAME/#at/POSITION` that holds the events of one append. A trim
-// replaces a commit with an empty placeholder, which expires after an hour, except at position 0.
-// `appendCommits(stream, 1, 3)` makes appends of one and three events, numbered from 0. `setClocks`
-// moves all clocks ahead, and the sleep after it lets the nodes adjust. The callback of
-// `startClient` sees each call of that client, and drops it unless it calls `link.send`.
+// replaces a commit of the last hour with an empty placeholder, which expires after an hour, and
+// deletes older commits. Position 0 keeps a placeholder forever. `appendCommits(stream, 1, 3)`
+// makes appends of one and three events, numbered from 0. `setClocks` moves all clocks ahead. That
+// quarantines each node until it has pinged its peers again, hence the sleep after it. The callback
+// of `startClient` sees each call of that client, and drops it unless it calls `link.send`.
 
 import fc from 'fast-check';
 import * as v from 'valibot';

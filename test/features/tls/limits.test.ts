@@ -116,8 +116,8 @@ describe('a node serves honest clients while it', () => {
       expect(await kv.get('key')).toBeUndefined();
       for (const stream of streams) stream.close(constants.NGHTTP2_CANCEL);
     }
-    // The node tolerates a burst of 1,000 cancellations, and ends the connection before the loop
-    // does.
+    // By default, the HTTP/2 server of Node.js tolerates a burst of 1,000 cancellations
+    // (`streamResetBurst`). It then ends the connection, before the loop reaches its own limit.
     expect(cancelled).toBeGreaterThanOrEqual(1_000);
     expect(cancelled).toBeLessThan(5_000);
     session.destroy();

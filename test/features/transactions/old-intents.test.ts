@@ -52,7 +52,7 @@ test('an intent in a restored folder does not bring back a key that was deleted 
     // Wait until tombstone GC has dropped the key. Only the saved folder has the intent now.
     await sim.until(() => holders().length === 0);
 
-    n3.crash(/* power failure */ false);
+    n3.crash(/* powerLoss */ false);
     n3.disk.restore(folder);
     n3.start();
     await sim.until(() => n3.node?.replica.connected === true);
@@ -85,7 +85,7 @@ test("a scan returns a committed transaction's value, not an older plain write t
     const version = successorOf(versionOf(placed));
     // This value must never be returned.
     const plain = encodeRecord(KEY, { version, tombstone: false, value: Buffer.from('never') });
-    n1.crash(/* power failure */ false);
+    n1.crash(/* powerLoss */ false);
     const folder = n1.disk.backup();
     folder.set(textOf(recordKey(KEY)), withMissedIntent(KEY, plain, [placed]) as Uint8Array);
     n1.disk.restore(folder);

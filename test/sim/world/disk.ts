@@ -126,9 +126,9 @@ export class SimDisk {
    * The process has died. A prefix of its unanswered commits survives. A power failure also loses
    * some or all of the last commits that were not synced.
    */
-  crash(power: boolean): void {
+  crash(powerLoss: boolean): void {
     let lostTail = false;
-    if (power) {
+    if (powerLoss) {
       const kept = this.#stream.below(this.#unsynced.length + 1);
       lostTail = kept < this.#unsynced.length;
       for (const undo of this.#unsynced.splice(kept).reverse()) this.#change(undo);

@@ -128,19 +128,19 @@ export class SimNode {
     if (process.alive) this.#serve(process, node, links);
   }
 
-  /** Kills the process. With `power`, unsynced writes and outgoing messages are lost too. */
-  crash(power: boolean): void {
+  /** Kills the process. With `powerLoss`, unsynced writes and outgoing messages are lost too. */
+  crash(powerLoss: boolean): void {
     this.#shouldRun = false;
     if (this.process === undefined) return;
-    this.process.say(power ? 'loses power' : 'is killed');
-    this.#kill(this.process, power);
+    this.process.say(powerLoss ? 'loses power' : 'is killed');
+    this.#kill(this.process, powerLoss);
   }
 
-  #kill(process: SimProcess, power: boolean): void {
-    process.kill(power);
+  #kill(process: SimProcess, powerLoss: boolean): void {
+    process.kill(powerLoss);
     this.process = undefined;
     this.node = this.server = this.coordinator = undefined;
-    (this.standIn ?? this.disk).crash(power);
+    (this.standIn ?? this.disk).crash(powerLoss);
   }
 
   /** Stops the node gracefully, in the order of `node/run-node.ts`. */

@@ -23,7 +23,6 @@ type Cluster = Awaited<ReturnType<typeof startOnFaultyDisks>>;
 
 const random = createStream(/* seed */ 1, 'stages');
 const SMALL_VALUE_BYTES = 10;
-/** The exact size does not matter. */
 const LARGE_VALUE_BYTES = 20_010;
 /**
  * The values of `a` and `b`. The second is random and large, so that it fills most of the stage's

@@ -36,7 +36,7 @@ test.each(SEEDS)(
       await sim.sleep(random.below(40));
       const others = idsOf(sim.world.members.layout.nodes).filter((id) => id !== 'n1');
       const dead = random.shuffled(others).slice(0, 2 + random.below(2));
-      for (const id of dead) sim.machine(id).crash(/* power */ true);
+      for (const id of dead) sim.machine(id).crash(/* powerLoss */ true);
       await sim.sleep(OPERATOR_REACTS_AFTER_MS);
 
       const { layout } = sim.world.members;

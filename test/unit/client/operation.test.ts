@@ -365,7 +365,7 @@ describe('the error of an operation', () => {
       new: { code: 'OVERLOADED', outcome: 'none', version: undefined },
       repeated: { code: 'OVERLOADED', outcome: 'unknown', version: OWN_VERSION },
     });
-    // Under overload, a call may wait for a quarter of its timeout, which is 400 ms.
+    // Under overload, a call may wait for a quarter of its timeout: here 400 of 1,600 ms.
     expect(errors.get('new')?.message).toMatch(/^not sent after a wait of [4-9]\d\d ms/);
     expect(ended).toContain('put OVERLOADED');
   });

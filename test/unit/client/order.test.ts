@@ -397,7 +397,7 @@ describe('with real replicas', () => {
         const { host } = firstReplica(sim, kv, 'k');
         for (const node of sim.world.nodes.filter((_, at) => at !== host))
           if (fault === 'pause') node.pause();
-          else node.crash(/* power */ false);
+          else node.crash(/* powerLoss */ false);
         const writes = [kv.put('k', 'new'), kv.put('k', 'new', LINEARIZABLE)].map(codeOf);
         const startMs = sim.world.kernel.nowMs;
         expect(['old', 'new']).toContain(await kv.get('k', { consistency: 'ONE' }));

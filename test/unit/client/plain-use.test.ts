@@ -222,7 +222,7 @@ describe('a cached copy', () => {
       await sim.sleep(3_000);
       await kv.put('a', '1');
       await sim.until(() => copy.has('a'));
-      sim.machine('n1').crash(/* power */ false);
+      sim.machine('n1').crash(/* powerLoss */ false);
       await expect(kv.cached({ timeoutMs: 2_000 })).rejects.toMatchObject({ code: 'TIMED_OUT' });
     }));
 
@@ -261,7 +261,7 @@ describe('a cached copy', () => {
       });
       await kv.put('a', '2');
       await sim.until(() => copy.get('a') === '2');
-      sim.machine('n1').crash(/* power */ false);
+      sim.machine('n1').crash(/* powerLoss */ false);
       sim.machine('n1').start();
       await sim.sleep(3_000);
       await kv.delete('a');

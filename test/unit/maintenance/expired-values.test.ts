@@ -42,7 +42,7 @@ test('an expired value is replaced while a node is down, and its older value doe
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'old', { consistency: 'ALL' });
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await kv.put(KEY, 'new', { ttlMs: 1_000 });
     await untilDisks(sim, 'tombstone tombstone old');
     expect(await kv.get(KEY)).toBeUndefined();
@@ -56,7 +56,7 @@ test('a newer write that only the absent node has wins over the tombstone', () =
     await kv.put(KEY, 'old', SHORT_LIVED);
     await sim.sleep(10);
     await sim.store(['n3'], KEY, 'new');
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await untilDisks(sim, 'tombstone tombstone new');
     sim.machine('n3').start();
     await untilDisks(sim, 'new new new');
@@ -75,7 +75,7 @@ test('the tombstone of a value below the horizon stays while a node is down, so 
     await sim.sleep(5_000);
     const { committed } = sim.node('n1').replica.horizons.of(partition);
     expect(isAtOrBelow(recordOn(sim, 'n1') as Uint8Array, committed)).toBe(true);
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await sim.sleep(10_000);
     expect(disks(sim)).toBe('tombstone tombstone value');
     sim.machine('n3').start();
@@ -89,7 +89,7 @@ test.each([
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
     await kv.put(KEY, 'live', { ttlMs: HOUR_MS, consistency: 'ALL' });
-    for (const id of ['n1', ...down]) sim.machine(id).crash(/* power failure */ false);
+    for (const id of ['n1', ...down]) sim.machine(id).crash(/* powerLoss */ false);
     sim.machine('n1').clock.setSkew(2 * HOUR_MS);
     sim.machine('n1').start();
     await sim.sleep(15_000);
@@ -100,7 +100,7 @@ test.each([
 test('the tombstone of a compare-and-set remembers its outcome, and the key can be taken again', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await kv.cas(KEY, { expect: 'absent', ttlMs: 1_000 }, 'first');
     await untilDisks(sim, 'first first nothing');
     const readTable = () => decodeRecord(recordOn(sim, 'n1') as Uint8Array)?.dedupTable?.join();
@@ -116,7 +116,7 @@ test('the tombstone of a compare-and-set remembers its outcome, and the key can 
 test('a value whose tombstone was refused because of a promised ballot is replaced by a later pass', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
     await (await sim.connect()).put(KEY, 'value', SHORT_LIVED);
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     const promises = ['n1', 'n2'].map((id) => sim.node(id).replica.promises);
     const ballot = encodeVersion({
       wallMs: sim.wallMs + 1,
@@ -148,7 +148,7 @@ test('values are also replaced if a connected replica keeps the horizon from mov
 test('a watch receives no change when an expired value is replaced', () =>
   withSimCluster(3, FAST_GC, async (sim) => {
     const kv = await sim.connect();
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await kv.put(KEY, 'value', { ttlMs: 3_000 });
     const seen: string[] = [];
     for await (const change of kv.watch({ prefix: 'session/' })) {

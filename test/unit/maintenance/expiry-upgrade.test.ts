@@ -12,7 +12,7 @@ const FAST_GC = { horizonEveryMs: 500, horizonLagMs: 1_000 };
 
 async function restart(sim: SimCluster, id: string, knows = KNOWN_FEATURES): Promise<void> {
   const machine = sim.machine(id);
-  machine.crash(/* power failure */ false);
+  machine.crash(/* powerLoss */ false);
   machine.knows = knows;
   machine.start();
   await sim.until(() => machine.node?.replica.connected === true);
@@ -27,7 +27,7 @@ test.each([
   withSimCluster(3, FAST_GC, async (sim) => {
     if (oldNode !== '') await restart(sim, oldNode, FEATURES_OF_0_5);
     await (await sim.connect()).put('session', 'x', { ttlMs: 4_000, consistency: 'ALL' });
-    sim.machine('n3').crash(/* power failure */ false);
+    sim.machine('n3').crash(/* powerLoss */ false);
     await restart(sim, 'n1');
     // Otherwise n2 could replace the value first, and copy its tombstone to n1.
     sim.node('n2').replica.horizons.expired.replace = async () => {};

@@ -1,6 +1,6 @@
 // Tests a channel's attempts to connect. The lookup of the name may take 30 s, the dial 5 s and the
-// greeting 5 s. The pause between attempts is at most 2 s. `states` gets an entry per failed
-// attempt.
+// greeting 5 s. The pause between attempts is at most 2 s, unless the node is at its connection
+// limit or has another cluster or protocol. `states` gets an entry per failed attempt.
 
 import { spawn } from 'node:child_process';
 import { subscribe, unsubscribe } from 'node:diagnostics_channel';

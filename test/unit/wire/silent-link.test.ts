@@ -1,6 +1,7 @@
-// While a response is expected, a connection is checked every 125 ms. After three checks without
-// data, a second connection is dialed, which replaces the first if it responds sooner. An idle
-// connection is pinged every 5 s, and one that is silent for 7 s is closed.
+// While a response is expected, a connection is checked once per round trip, but at most every
+// 125 ms, as in these tests. After three checks without data, a second connection is dialed, which
+// replaces the first if it responds sooner. An idle connection is pinged every 5 s, and one that is
+// silent for 7 s is closed.
 //
 // The sockets are real, and the timers are virtual. They pass through a proxy, which can `forget`
 // its connections (drop their bytes) or `freeze` them (delay their bytes until `thaw`). `dials`
