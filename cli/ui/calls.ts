@@ -44,7 +44,7 @@ type Handler<N extends CallName> = readonly [
 
 // Generous upper bounds for input from the browser.
 const MAX_TEXT_LENGTH = 256;
-/** A key has at most 4,096 bytes, and each takes up to three characters when percent-encoded. */
+/** Leaves room above the longest key: 4,096 bytes, or 12,288 characters if percent-encoded. */
 const MAX_KEY_TEXT_LENGTH = 16_384;
 const MAX_DELAY_MS = 60_000;
 const MAX_SKEW_MS = 24 * 60 * 60 * 1_000;
@@ -109,6 +109,7 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
   const getOverview = async () => ({
     ...buildOverview(await poller.poll(), local?.haltedNodes() ?? new Map()),
     readOnly,
+    // `isLoaded` tells the page whether the demo traffic is switched on.
     local: local && { isLoaded: load.isOn },
   });
   const handlers: { readonly [N in CallName]: Handler<N> } = {

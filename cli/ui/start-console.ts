@@ -54,8 +54,9 @@ export async function serveConsole(
 ): Promise<void> {
   ignoreServerSignals((signal) => note(`${signal}: ignored. Press Ctrl-C to stop.`));
   await using server = await startConsole(settings, flags, local);
-  // With `once`, a second Ctrl-C ends the process without waiting for the cleanup.
-  using interrupt = listenForInterrupt('once');
+  // Only the first Ctrl-C is caught. A second ends the process without waiting for the cleanup.
+  using interrupt = listenForInterrupt(/* listenMethod */ 'once');
+  // Start waiting now, so that a Ctrl-C while the URL is being printed is not missed.
   const interrupted = once(interrupt.signal, 'abort');
   note(
     'Open this URL in a browser. Do not share it: it contains the access token. Press Ctrl-C to stop.',

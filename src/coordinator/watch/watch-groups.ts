@@ -48,8 +48,9 @@ export class WatchGroup {
   sequence = 0;
   position = 0;
   /**
-   * Polls up to this sequence number must return without waiting. It is stored because the client's
-   * interrupt may arrive before the poll that it ends.
+   * To add a range while a poll is waiting for changes, the client *interrupts* that poll: it sends
+   * a separate request that makes the poll return. That request may overtake the poll, so its
+   * sequence number is kept here. Polls up to this number return without waiting.
    */
   interruptedUpTo = 0;
   /** Whether a poll is in flight. */
@@ -76,7 +77,8 @@ export class WatchGroup {
 }
 
 /**
- * The watch groups of a node. Losing a group is safe, because the client has each watch's cursor.
+ * The watch groups of a node. Losing a group is safe, because the client knows the epoch and the
+ * position of each watch, and can continue from there.
  */
 export class WatchGroups {
   /** The ranges of all groups, so that one lookup finds the groups that a change wakes. */

@@ -5,11 +5,28 @@
 // others. So for each record, a page has one of these:
 //
 // - The whole record, if its partition is in the bitmap `request.whole`.
-// - Otherwise its extended header. The in-memory key index has only headers, without the extension.
+// - Otherwise its extended header: the header, plus the expiry time and the version that users see,
+//   if the record has those two optional fields.
 // - Nothing, with `request.asDigest`. The page then holds one digest of all its records.
 //
 // The page omits the records that their partition's horizon *hides*: tombstones and expired values
 // that the horizon has passed.
+//
+// A page ends at the first of four limits:
+//
+//   limit             applies to                                         tracked in
+//   request.limit     the records in the page (its *entries*)            #entryCount
+//   request.maxBytes  the keys of the entries, plus their records or     #pageBytes
+//                     extended headers
+//   examined keys     all keys, even hidden, corrupt or unrequested      examineBudget
+//   MAX_READ_BYTES    the full size of all records, even hidden ones     #readBytes
+//
+// The first two bound the response, and the last two bound the work for it.
+//
+// A page without values can often be built without the disk, from the *key index*: the replica's
+// in-memory table of each record's header and rounded size. Both byte limits always count a whole
+// record with that rounded size. A page thus ends at the same key whether it is built from the
+// index or from the disk, which is necessary for comparing digests.
 
 import { Buffer } from 'node:buffer';
 import type { KeyHash } from '../../core/cluster/key-groups.js';
@@ -52,27 +69,27 @@ export class PageFiller {
   /** Set only if the request asks for a digest instead of entries. */
   readonly #digest: PageDigest | undefined;
   readonly #corruptKeys: Uint8Array[] = [];
-  /**
-   * The buffer that copied records share. Allocating one per record would cost more than the copy.
-   */
+  /** The key that was examined last. The next page resumes after it. */
+  #lastKey: Uint8Array | undefined;
+  /** Set by range-scan.ts to collect the examined keys, by which it detects a repeated scan. */
+  examinedKeys: Uint8Array[] | undefined;
+  /** Whether the page returns values. If not, the key index can supply most entries. */
+  readonly hasValues: boolean;
+
+  // The progress toward the four limits.
+  #entryCount = 0;
+  #pageBytes = 0;
+  #readBytes = 0;
+  #examinedCount = 0;
+  /** How many more keys the page may examine. Reaching `MAX_READ_BYTES` also sets it to 0. */
+  examineBudget: number;
+
+  // `#copyOf` puts many records into one buffer, because an allocation costs more than the copy.
   #copyBuffer: Uint8Array = NO_BYTES;
   /** Caches `#copyBuffer.buffer`, because reading that property calls into V8. */
   #copyArrayBuffer: ArrayBufferLike | undefined;
   /** The number of bytes of `#copyBuffer` that are in use. */
   #copiedBytes = 0;
-  #entryCount = 0;
-  #examinedCount = 0;
-  /** The size of the page so far, which `request.maxBytes` limits. */
-  #pageBytes = 0;
-  /** The size of the records that were processed, which {@link MAX_READ_BYTES} limits. */
-  #readBytes = 0;
-  #lastKey: Uint8Array | undefined;
-  /** How many more keys the page may examine, including those that it skips. */
-  examineBudget: number;
-  /** If set, collects the keys that are examined. */
-  examinedKeys: Uint8Array[] | undefined;
-  /** Whether the page returns values. If not, the key index can supply most entries. */
-  readonly hasValues: boolean;
 
   constructor(
     readonly request: ReplicaScan,
@@ -103,7 +120,7 @@ export class PageFiller {
     return this.#lastKey === undefined ? this.request : rangeAfter(this.request, this.#lastKey);
   }
 
-  /** Whether the page has reached its limit of records, or of examined keys. */
+  /** Whether the page has reached a limit other than `request.maxBytes`, which `add` reports. */
   get isFull(): boolean {
     return this.#entryCount >= this.request.limit || this.examineBudget === 0;
   }
@@ -132,12 +149,12 @@ export class PageFiller {
   }
 
   /**
-   * Whether the caller may pass this header to {@link add} instead of reading the record. Call this
-   * only if {@link needsValue} is false.
+   * Whether the caller may pass this header from the key index to {@link add}, instead of reading
+   * the record. Call this only if {@link needsValue} is false.
    */
   acceptsHeader(keyHash: KeyHash, header: Uint8Array): boolean {
-    // A header is a complete extended header if the record has neither an expiry time nor a
-    // separate version for users.
+    // An entry needs the extended header. If the record has neither of the two optional fields,
+    // that is just the header.
     if (this.#digest === undefined) return isExtendedHeader(header);
     // A digest needs only the header, unless the record has an expiry and is at or below the
     // horizon. Whether it is hidden then depends on the expiry time, which the header lacks.
@@ -153,15 +170,14 @@ export class PageFiller {
    * Pass `isView` if `record` points into memory that will be reused, so that it must be copied. An
    * extended header is always copied, since it would keep its whole record in memory.
    *
-   * `size` is the record's size, rounded up as in the key index. A page thus ends at the same key
-   * whether it is built from records or from headers, which is necessary for comparing digests.
+   * `recordBytes` is the rounded size of the whole record, even if `record` is only its header.
    */
   add(
     key: Uint8Array,
     keyHash: KeyHash,
     record: Uint8Array,
     isView = false,
-    size = roundedSize(record.length),
+    recordBytes = roundedSize(record.length),
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
@@ -169,9 +185,11 @@ export class PageFiller {
       // (`snapshotMs` is set), it counts as a whole record. All replicas then end their pages at
       // about the same key, and none reads extended headers that the coordinator would discard.
       const countedBytes =
-        isWhole || this.request.snapshotMs !== undefined ? size : extendedHeaderBytes(record);
-      const bytes = this.#pageBytes + key.length + countedBytes;
-      if (this.#entryCount > 0 && bytes > this.request.maxBytes) return false;
+        isWhole || this.request.snapshotMs !== undefined
+          ? recordBytes
+          : extendedHeaderBytes(record);
+      const newPageBytes = this.#pageBytes + key.length + countedBytes;
+      if (this.#entryCount > 0 && newPageBytes > this.request.maxBytes) return false;
       if (this.#digest === undefined) {
         const returnedPart = isWhole ? record : extendedHeaderOf(record);
         const mustCopy = isView || returnedPart !== record;
@@ -181,10 +199,10 @@ export class PageFiller {
         this.#digest.add(record);
       }
       this.#entryCount += 1;
-      this.#pageBytes = bytes;
+      this.#pageBytes = newPageBytes;
     }
     this.markExamined(key);
-    this.#readBytes += size;
+    this.#readBytes += recordBytes;
     if (this.#readBytes >= MAX_READ_BYTES) this.examineBudget = 0;
     return true;
   }

@@ -2,9 +2,11 @@ import { cellOf } from '../../../core/cluster/cells.js';
 import type { Placement } from '../../../core/cluster/placement.js';
 
 /**
- * Returns, for each partition, the order in which the SDK tries its replicas for requests that need
- * no common coordinator. Without cells, that is the partition's *preference list*: the indexes of
- * its replicas in `members`, with the best placement score first.
+ * Returns, for each partition, the order in which the SDK tries its replicas. It applies to plain
+ * requests, which any replica can coordinate equally well, and aims to spread them evenly.
+ *
+ * Without cells, the order is the partition's *preference list*: the indexes of its replicas in
+ * `members`, as placement has ranked them.
  *
  * All preference lists of a cell start with the same member, which would get all requests. So the
  * lists are rotated, and the members take turns at being first. A cell with too few members borrows

@@ -75,7 +75,8 @@ export function fencingTokenOf({ version, value }: Entry<LeaseRecord>): string {
 }
 
 /**
- * A Kv whose reads take the internal option `lockAge`, which asks how long a record is unchanged.
+ * A Kv whose `getEntry` also takes the internal option `lockAge`. With it, the replicas report how
+ * long ago the record last changed, which shows how much of the lease has already passed.
  */
 export interface LeaseKv extends Kv<LeaseRecord> {
   getEntry(

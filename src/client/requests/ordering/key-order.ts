@@ -1,8 +1,18 @@
 // Makes one connection's gets, puts and deletes of a key take effect in call order, even if the
 // application does not await them. See "Order of calls" in ../README.md.
 //
-// While a key has unfinished writes, it has a `CallList`: a linked list of its writes and of
-// *followers*, such as gets, that wait for the writes before them.
+// While a key has unfinished writes, it has a `CallList`: a linked list, in call order, of its
+// writes and of *followers*, such as gets, that wait for the writes before them. Entries leave the
+// list only at the front, and a follower is notified when it gets there.
+//
+// For example, A, B and C are LINEARIZABLE puts, and G is a get:
+//
+//   event           list     in flight  waiting  effect
+//   A is called     A        A
+//   B, G, C follow  A B G C  A          B C
+//   A ends          B G C    C          B        B is *skipped*: C would overwrite it at once.
+//   C succeeds      (empty)                      B succeeds too, with a version just below that
+//                                                of C. Then G is notified, and is given B.
 
 import { HashChains, type Chained } from '../../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../../core/load/wait-queue.js';
@@ -19,10 +29,12 @@ const SOLE_WRITE_SLOTS = 4_096;
  * - `stamped`: writes below LINEARIZABLE. Their versions determine their order, whichever arrives
  *   first, so any number can be in flight.
  * - `linear`: LINEARIZABLE puts and deletes. They take effect in arrival order, so only one is in
- *   flight at a time. Of the writes that wait behind it, only the last is sent. The others are
- *   *skipped*, because the last write would overwrite them immediately.
- * - `conditional`: compare-and-sets, and LINEARIZABLE writes that are being resent. Any number can
- *   be in flight, and the key's consensus rounds decide between them.
+ *   flight at a time. Of the writes that wait behind it, only the last is sent, and the others are
+ *   skipped.
+ * - `conditional`: LINEARIZABLE writes that may leave the key as it is, so that no write can be
+ *   skipped in their favor. These are compare-and-sets, counter additions, and puts or deletes that
+ *   the caller resends, whose first try may already have taken effect. Any number can be in flight,
+ *   and the key's consensus rounds decide between them.
  */
 export type WriteKind = 'stamped' | 'linear' | 'conditional';
 
@@ -134,7 +146,10 @@ export class KeyOrder {
 /** One write or follower in a key's {@link CallList}. */
 export class CallListEntry {
   next: CallListEntry | undefined = undefined;
-  /** The state of the write. A follower's entry is always 'ended'. */
+  /**
+   * The state of the entry's write: not sent, in flight, or finished. A follower's entry has no
+   * write that later entries must wait for, so it is 'ended' from the start.
+   */
   state: 'waiting' | 'running' | 'ended' = 'ended';
   /** Set if the write has taken effect. */
   written: Written | undefined = undefined;
@@ -187,7 +202,20 @@ export class CallListEntry {
   }
 }
 
-/** The calls on one key, starting at its oldest unfinished write. It is deleted when it empties. */
+/**
+ * The calls on one key, starting at its oldest unfinished write. It is deleted when it empties.
+ *
+ * Each unfinished write is either 'running' and counted in `#inFlightCount`, or 'waiting' and
+ * queued in `#waiting`. All progress comes from `end`, which takes three steps:
+ *
+ * 1. It marks the write as 'ended', and takes it out of the count or the queue.
+ * 2. `#startWaiting` completes the writes that were skipped in its favor, and sends the next ones.
+ * 3. `#removeEnded` removes the ended entries at the front, and notifies their followers.
+ *
+ * Step 2 can end other writes synchronously: by completing a skipped write, by rejecting one under
+ * overload, or by sending one that fails at once. Each of those calls `end` again. The nested call
+ * takes only steps 1 and 3, and leaves step 2 to the loop of the outer call.
+ */
 class CallList implements Chained<CallList> {
   /** The next list in the same hash bucket. */
   next: CallList | undefined = undefined;
@@ -203,7 +231,7 @@ class CallList implements Chained<CallList> {
    * sent in their place has ended. Undefined if there are none.
    */
   #waiting: WaitQueue<CallListEntry> | undefined = undefined;
-  /** True while `#startWaiting` runs, to keep it from being reentered. */
+  /** True during step 2. */
   #isStarting = false;
 
   constructor(
@@ -253,8 +281,6 @@ class CallList implements Chained<CallList> {
       // Feed the queue's overload detection, which counts the writes that end before their
       // deadline.
       if (wasRunning || written !== undefined) waiting.countEnd(nowMs < entry.deadlineMs, nowMs);
-      // A write may end as soon as it starts, which re-enters this method. The outer call's loop
-      // then starts the remaining writes.
       if (!this.#isStarting) this.#startWaiting(waiting, entry, nowMs);
     }
     this.#removeEnded();
@@ -315,7 +341,7 @@ class CallList implements Chained<CallList> {
     this.#lastStarted = entry.write;
   }
 
-  /** Completes the writes that were skipped in favor of `ended`, and sends the next writes. */
+  /** Step 2 of `end`. If `ended` has failed, the writes skipped in its favor can still be sent. */
   #startWaiting(waiting: WaitQueue<CallListEntry>, ended: CallListEntry, nowMs: number): void {
     this.#isStarting = true;
     if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
@@ -333,11 +359,12 @@ class CallList implements Chained<CallList> {
     this.#isStarting = false;
   }
 
-  /** Removes ended entries from the front and notifies their followers, which may append more. */
+  /** Step 3 of `end`. A follower that is notified may append new entries. */
   #removeEnded(): void {
     for (let entry = this.#first; entry?.state === 'ended'; entry = this.#first) {
       this.#first = entry.next;
       entry.next = undefined;
+      // `#newest` is kept only for the followers behind `entry`, and the last entry has none.
       if (this.#first === undefined) this.lists.delete(this);
       else this.#newest = pickNewer(this.#newest, entry);
       entry.follower?.onWritesEnded(this.#newest);
@@ -370,7 +397,8 @@ function completeSkippedWrites(
   sent: CallListEntry,
   written: Written,
 ): void {
-  // Completing a write removes it from `waiting`, which advances this loop.
+  // `completeAsOverwritten` ends the write, and so calls `CallList.end`, which removes the entry
+  // from `waiting`. Each iteration therefore finds a new first entry.
   for (let entry = waiting.first; entry && entry.position < sent.position; entry = waiting.first)
     entry.write?.completeAsOverwritten?.(
       versionBelow(written.version, sent.position - entry.position),

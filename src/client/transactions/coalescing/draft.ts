@@ -1,7 +1,17 @@
 // The in-memory step of write coalescing. Concurrent `atomic` calls on the same keys run as a
 // group: the keys are read once, a `Draft` applies each call's callback to the result of the
-// previous one, and the final values are stored with one conditional write. For example, three
-// increments of a key that holds 5 see 5, 6 and 7, and only 8 is written.
+// previous one, and the final values are stored with one conditional write.
+//
+// For example, a key holds 5, and three calls increment it. The write stores 8 under version v:
+//
+//   call  sees  writes  reports the version
+//   A     5     6       two below v
+//   B     6     7       one below v
+//   C     7     8       v
+//
+// If A reported v, its caller's next compare-and-set would succeed and undo the writes of B and C.
+// So an overwritten write gets a lower version, which the key never has. The versions depend on v
+// and on the later calls, so each call's result is computed only after the write.
 //
 // Keys are identified by *names*, which are their bytes as Latin-1 strings.
 
@@ -30,8 +40,9 @@ export type KeyValues = readonly (ValueWithExpiry | undefined)[];
 export interface QueuedUpdate extends RecoverableTask<AppliedVersions> {
   readonly names: readonly string[];
   /**
-   * Whether all changed keys must get the same version. If so, a later call in the same draft must
-   * overwrite either all of them or none.
+   * Whether the call must report the same version for all keys that it changes. To ensure that,
+   * this call and each later one must change exactly the keys that the draft has changed so far, or
+   * no key. A call that changes a different set of keys waits for the next draft.
    */
   readonly needsOneVersion?: boolean;
   /**
@@ -52,7 +63,7 @@ export interface AppliedVersions {
 /** The value and version that a read found. */
 export type VersionedValue = ValueWithExpiry & { readonly version: Version };
 
-/** A write to one key, and the index in `Draft.writers` of the call that made it. */
+/** A write to one key that the draft has applied, and the index of its call in `Draft.writers`. */
 interface DraftWrite {
   readonly write: ItemWrite;
   readonly writerIndex: number;
@@ -70,7 +81,7 @@ export class Draft<T extends QueuedUpdate> {
   readonly writers: QueuedCall<T, AppliedVersions>[] = [];
   /** The keys that the calls' results depend on, whose versions the write must check. */
   readonly namesToCheck = new Set<string>();
-  /** The latest write to each changed key. */
+  /** The latest write to each changed key. After the last call, these are the writes to store. */
   readonly #latestWrites = new Map<string, DraftWrite>();
   /** For each applied call, a function that takes the stored version, and completes the call. */
   readonly #completions: ((version: Version | undefined) => void)[] = [];
@@ -135,18 +146,18 @@ export class Draft<T extends QueuedUpdate> {
       const write = this.writeOf(name);
       return write === undefined ? this.readValues.get(name) : asPut(write);
     });
-    let writes: readonly (ItemWrite | undefined)[];
-    // Forget the result of an earlier draft, which was not stored.
+    let ownWrites: readonly (ItemWrite | undefined)[];
+    // An earlier draft that was not stored may have set this, at the end of this method.
     task.resultIfApplied = undefined;
     try {
       // `scope` restores the caller's async context.
-      writes = scope.runInAsyncScope(() => task.change(values));
+      ownWrites = scope.runInAsyncScope(() => task.change(values));
     } catch (error) {
       this.#completions.push(() => call.fail(error));
       return true;
     }
     const writerIndex = this.writers.length;
-    const changedNames = names.filter((_, index) => writes[index] !== undefined);
+    const changedNames = names.filter((_, index) => ownWrites[index] !== undefined);
     // The first writer always fits. A later writer waits for the next draft if it would break
     // `needsOneVersion` or exceed `maxBytes`.
     if (writerIndex > 0 && changedNames.length > 0) {
@@ -157,41 +168,40 @@ export class Draft<T extends QueuedUpdate> {
         changedNames.length === this.#latestWrites.size &&
         changedNames.every((name) => this.#latestWrites.has(name));
       if (needsOneVersion && !changesSameKeys) return false;
-      if (this.#bytesWith(names, writes) > maxBytes) return false;
+      if (this.#bytesWith(names, ownWrites) > maxBytes) return false;
     }
     if (changedNames.length > 0) {
       this.writers.push(call);
       this.#needsOneVersion ||= task.needsOneVersion === true;
     }
-    // Record the writes, and remember each key's latest write as of this call.
-    const draftWrites = names.map((name, index) => {
-      const write = writes[index];
+    // Apply the call's writes. Later calls will change `#latestWrites`, so keep the state in which
+    // this call leaves each of its keys: its own write, or else that of an earlier call.
+    const latestAsOfCall = names.map((name, index) => {
+      const write = ownWrites[index];
       if (write !== undefined) this.#latestWrites.set(name, { write, writerIndex });
       return this.#latestWrites.get(name);
     });
+    // Runs after the draft has been stored.
     const resultAt = (storedVersion: Version | undefined): AppliedVersions => {
       const versions = names.map((name, index) => {
-        const draftWrite = draftWrites[index];
+        const draftWrite = latestAsOfCall[index];
         // No call up to this one wrote the key, so it still had the version that was read.
         if (draftWrite === undefined) return this.readValues.get(name)?.version;
         // An earlier call deleted the key and this one left it absent, so it has no version.
-        if (draftWrite.write.kind === 'delete' && writes[index] === undefined) return undefined;
+        if (draftWrite.write.kind === 'delete' && ownWrites[index] === undefined) return undefined;
         return this.#reportedVersion(name, draftWrite, storedVersion as Version);
       });
-      const changed = versions.filter((_, index) => writes[index] !== undefined) as Version[];
+      const changed = versions.filter((_, index) => ownWrites[index] !== undefined) as Version[];
       return { writtenVersion: changed.sort(compareVersions)[0], versionsAfter: versions };
     };
     this.#completions.push((storedVersion) => call.done(resultAt(storedVersion)));
-    // If the response to the write is lost, an outcome query can still supply the version.
+    // If the response to the write is lost, lost-response.ts asks the cluster whether the write was
+    // applied, and under which version. It then gets the call's result from `resultIfApplied`.
     task.resultIfApplied = ({ version }) => resultAt(version);
     return true;
   }
 
-  /**
-   * Returns the version to report for a write. Say that call A writes 6, call B writes 7, and 7 is
-   * stored. If A got the stored version, its next compare-and-set would succeed and undo B's write.
-   * An overwritten write therefore gets a slightly lower version, which the key never has.
-   */
+  /** Returns the version to report for a write, as in the example at the top of the file. */
   #reportedVersion(name: string, draftWrite: DraftWrite, storedVersion: Version): Version {
     if (draftWrite === this.#latestWrites.get(name)) return storedVersion;
     // One step down for each later writer, so that the reported versions are in call order.

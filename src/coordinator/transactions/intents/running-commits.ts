@@ -19,7 +19,8 @@ export class RunningCommits {
 
   /**
    * Lists the hashes of the keys that this node's commits use, including the key of each commit's
-   * decision. Commits that timed out or were canceled are omitted.
+   * decision. A commit that has timed out or been canceled is no longer in `inFlight`, so it counts
+   * as abandoned even if some of its rounds are still running.
    */
   listKeyHashes(): number[] {
     return [...this.context.inFlight].flatMap((request) => {

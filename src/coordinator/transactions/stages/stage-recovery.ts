@@ -29,8 +29,8 @@ export class StageRecovery {
   ) {}
 
   /**
-   * Tries once to recover the stage, and resolves to undefined once the stage is gone. If too few
-   * replicas are available, it starts no round and resolves to `no majority`. Rejects with a
+   * Tries once to recover the stage, which normally removes it, and resolves to undefined. If too
+   * few replicas are available, it starts no round and resolves to `no majority`. Rejects with a
    * KvError.
    */
   async recover(
@@ -43,9 +43,10 @@ export class StageRecovery {
     const { key, keyHash } = stage;
     const partition = partitionOf(keyHash);
     const localOnly = replicas.peers.filter(({ local }) => local);
-    // If this node coordinates the stage and nobody has relied on its own vote yet, it can withdraw
-    // that vote and delete the stage, without any other replica. A round would rely on the vote,
-    // and the keys would then stay locked until a majority is available. In all other cases,
+    // A replica votes for a transaction by storing its stage. If this node is the transaction's
+    // coordinator, and its vote has not yet been counted in a majority or reported to another node,
+    // it can take the vote back and delete the stage alone. Try that first, because a round needs a
+    // majority, and the keys would stay locked until one is available. In all other cases,
     // `withdrawVote` does nothing.
     stage.withdrawVote();
     if (stage.vote === 'withdrawn') return this.#drop(localOnly, stage);
@@ -73,6 +74,8 @@ export class StageRecovery {
     const options = { proposed: ABORTED, ballotMustExceed, recoverOn: route };
     const chosenDecision = await this.decisions.choose(key, options, scope);
     stage.learn(chosenDecision);
+    // If the local replica has promised a higher ballot meanwhile, it keeps the stage, and the
+    // watchdog starts another recovery. So the result is not needed.
     await this.#release(route.peers, stage, chosenDecision);
     return undefined;
   }

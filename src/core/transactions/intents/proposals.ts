@@ -7,6 +7,10 @@
 // 3. `resolve` applies each intent if the transaction committed, and drops it otherwise.
 //
 // A fourth kind of step, `settle`, removes the intent of a transaction that was abandoned.
+//
+// A transaction may instead commit without intents. Each replica then stores the whole transaction
+// as a *stage*, and the client can be told of the commit before any replica has stored the
+// decision. Stages matter here only to a round on the decision key that runs in that interval.
 
 import { NO_BYTES } from '../../bytes.js';
 import { findFutureFloor, recordRequest } from '../../paxos/deduplication.js';
@@ -53,8 +57,9 @@ interface PlaceStep {
 }
 
 /**
- * What one Paxos round does for a transaction. The round runs as a LINEARIZABLE read, which returns
- * the chosen record.
+ * What one Paxos round does for a transaction. The round's request is always a LINEARIZABLE read.
+ * In CASPaxos even a read stores the record again, and a step makes its change to that record.
+ * Unlike a write, a read returns the chosen record, from which the caller learns the step's result.
  */
 export type TransactionStep =
   | PlaceStep
@@ -98,10 +103,9 @@ export function decideWithIntents(
 
   // In the first two cases, `key` is a decision key, which never has an intent.
   if (step?.kind === 'decide') return toReadProposal(proposeDecision(key, step, prepared), ballot);
-  // A transaction can also commit without intents, as a stage that replicas store under its
-  // decision key. `staged` is set if a majority has that stage, so the client may have been told of
-  // the commit. Even a read must then propose the commit. If it proposed a record without a
-  // decision, its higher ballot could replace the commit.
+  // `staged` is set if a majority has the transaction's stage, so the client may have been told of
+  // the commit. Even a read must then propose the commit. Otherwise it would store "no decision",
+  // and its higher ballot could replace the commit.
   if (prepared.staged !== undefined) {
     const commit = { kind: 'decide', proposed: buildStagedDecision(prepared.staged) } as const;
     return toReadProposal(proposeDecision(key, commit, prepared), ballot);
@@ -116,7 +120,7 @@ export function decideWithIntents(
   const outcome = resolved?.get(intent.attempt);
   if (outcome !== undefined && canResolveAt(ballot, outcome)) {
     const fields = resolveIntent(record, outcome, intent);
-    const current = listCommitAfterClockFault(fields, intent, outcome, prepared);
+    const current = recordCommitIfClockWasWrong(fields, intent, outcome, prepared);
     if (change.kind !== 'read') return proposeReadOrWrite(request, prepared, current);
     return proposeSameValue(key, current, prepared, step);
   }
@@ -180,16 +184,17 @@ function proposeSameValue(
 }
 
 /**
- * Returns `fields`, the key's record after its intent was resolved. If a wrong clock has pushed the
- * key's versions into the future, the commit is also added to the key's deduplication table.
+ * Returns `fields`, the key's record after its intent was resolved. If a node whose clock is ahead
+ * has written the key, this also adds the commit to the key's deduplication table.
  *
- * Suppose that a put is stamped at time 5, and a transaction that began at time 7 overwrites it. A
- * retry of the put must not bring the old value back. Normally the retry sees that the commit's
- * version is above 5, and has no effect. But a version such as 99 from a wrong clock says nothing
- * about the real order. The retry then searches the table for a request from after time 5, and must
- * find the transaction there.
+ * Suppose that a plain put is stamped at time 5, and a transaction with an id from time 7
+ * overwrites it. A late attempt of the put must not bring the old value back. Normally that attempt
+ * sees that the commit's version is above 5, and has no effect. But if a wrong clock has pushed the
+ * key's versions to 99, every put is below them, even a new one. A round for the put then asks the
+ * table instead whether a request from after time 5 has changed the key (`hasChangedAfter`). So the
+ * table must have the transaction's id.
  */
-function listCommitAfterClockFault(
+function recordCommitIfClockWasWrong(
   fields: RecordFields,
   { decisionKey }: Intent,
   outcome: AttemptOutcome,
@@ -202,7 +207,8 @@ function listCommitAfterClockFault(
   const table = buildInitialDedupTable(fields, horizon);
   const maxDriftMs = maxAcceptedWallMs - nowMs;
   const isCommitInFuture = version.wallMs > maxAcceptedWallMs;
-  // The floor is the highest request id that the table has evicted.
+  // The table's floor is the highest request id that it has evicted. If the floor is in the future,
+  // every put is below it too, and a round for the put asks the table the same question.
   const isFloorInFuture = findFutureFloor(table, nowMs, maxDriftMs) !== undefined;
   if (!isCommitInFuture && !isFloorInFuture) return fields;
   const entry = { id: readTransactionId(decisionKey), result: RESULT_CODES.applied, version };
