@@ -84,6 +84,7 @@ describe('an idle worker does not scan', () => {
     withObservedWorker(async (worker, kv, sim) => {
       const queue = kv.queue('q');
       await Promise.all(upTo(100).map(() => queue.add('later', { delayMs: 3_600_000 })));
+      // This job would be due in 18 s, but is removed, and must not start.
       await queue.remove(await queue.add('removed', { delayMs: 18_000 }));
       // Three jobs, whose data is their due time. The second is due within a second of the first.
       const dueAtMs = [20_000, 20_999, 30_000].map((delayMs) => sim.wallMs + delayMs);

@@ -72,6 +72,8 @@ test.each([30_000, 1_000])(
   (leaseMs) =>
     withOneNode(async (kv, sim) => {
       let dropsResponses = true;
+      // Each call reaches the node, but `callLike` gives it a callback that can discard the
+      // response.
       const client = await startClient(sim, 'deaf', (call, link) =>
         link.send(
           callLike(call, { onResponse: (response) => dropsResponses || call.onResponse(response) }),

@@ -68,6 +68,7 @@ test('concurrent retries make one job of each dead letter', () =>
 
 test('a dead letter with a generated id can be retried before an upgrade is finalized', () =>
   withThreeNodes(async (kv, sim) => {
+    // A dead letter as it is stored, with the generated id 1.
     await kv.put('queue/q/#dead/1', '{"data":7}');
     // Before an upgrade is finalized, the nodes may refuse transactions.
     const { kv: client } = await startClient(sim, 'unfinalized', (call, link) => {

@@ -28,6 +28,7 @@ function startHangingJob(queue: Queue<unknown>, leaseMs = HOUR_MS): Promise<Job>
     const worker = queue.work(
       async (_, job) => {
         resolve(job);
+        // The worker must claim no further job. `stop` lets this handler go on.
         void worker.stop();
         await once(job.signal, 'abort');
         throw new Error('gave up');
@@ -133,6 +134,7 @@ test('a handler that fails after its job was taken over does not affect the new 
   });
   await eventually('it runs', () => fail !== undefined);
   await shared.store.advance(2 * HOUR_MS);
+  // The slow worker's lease has ended, so a second worker takes the job over.
   const { id } = await startHangingJob(queue);
   fail?.(new Error('late'));
   await slow.stop();

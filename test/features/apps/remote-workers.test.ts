@@ -5,7 +5,7 @@
 // `claim` waits up to `waitMs` for a job, and resolves to undefined if there is none. A claimed job
 // comes with a `receipt`, which identifies the claim. `RemoteJob.finish()` completes the job, and
 // `finish(error)` fails the attempt. Both resolve to the job's new state, or to undefined if the
-// claim is no longer held.
+// claim is no longer held. With `NO_RESERVATION`, the caller reserves no memory for the data.
 
 import { expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';

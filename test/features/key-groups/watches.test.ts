@@ -121,6 +121,8 @@ test('watches stay exact, missing no put or delete, while the cluster grows from
 
 test('a client that computes no partitions can watch a group on any of its replicas', () =>
   withTwoCells(async ({ sim, kv, replicas, others }) => {
+    // Sends one raw watch request to the node `id`. By default, it names no partitions, and has no
+    // token, so it starts a new watch with the keys that exist.
     const poll = (id = '', more: Partial<NodeWatch> = {}) => {
       // '0' follows '/', so this is the range of the prefix `{42}/`.
       const range = {
@@ -140,7 +142,10 @@ test('a client that computes no partitions can watch a group on any of its repli
       const request = { kind: 'watch', ...range, ...watch, ...call, ...more } as const;
       return sim.node(id).coordinator.page(request, sim.deadlineOn(id));
     };
-    /** Reads a node's partitions from its error, as proto/README.md describes. */
+    /**
+     * Returns the bitmap of a node's partitions. A range that starts at the first key needs all
+     * partitions, so the node refuses it, and names its own in the error (proto/README.md).
+     */
     const askForPartitions = async (id = '') => {
       const error = JSON.stringify(await poll(id, { gte: NO_BYTES }));
       return Buffer.from(/has only (\S+);/.exec(error)?.[1] ?? '', 'base64');
@@ -153,6 +158,8 @@ test('a client that computes no partitions can watch a group on any of its repli
     const elsewhere = { partitions: await askForPartitions(others[0]) };
     expect(await poll(others[0], elsewhere)).toMatchObject({ entries: [] });
 
+    // A token continues the watch, so only the new key is returned. The same token works whether
+    // the request names no partitions, or all those of the node.
     const { token } = (await poll(replicas[0])) as NodePage;
     await kv.put('{42}/b', '', { consistency: 'ALL' });
     for (const partitions of [NO_BYTES, await askForPartitions(replicas[0])])

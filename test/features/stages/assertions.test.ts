@@ -34,14 +34,17 @@ const DEFECTS: Record<string, (sim: SimCluster, update: Transaction) => unknown>
       call.source === 'release' ? undefined : apply(call),
     ),
   async 'a replica would vote for a stage after a round on its decision'(sim, update) {
+    // Replicas skip their check for an earlier round. The query then runs such a round.
     around(StageGroup, 'hasSeenNoRound', () => true);
     await outcomeOf(sim, 'n2', update);
   },
   'a stage would commit without the votes of a majority'(sim) {
+    // Only n1 votes. When the wait for the other votes times out, the defect reports a majority.
     holdBack(sim, 'stage', 'n2 n3');
     around(StageVotes, 'collect', (collect) => collect().catch(() => 'majority' as const));
   },
   async 'a replica would vote for a stage despite an intent or a newer record'(sim) {
+    // Replicas skip their check that each key is free and unchanged.
     around(StageGroup, 'mayLock', () => true);
     // n2 gets a record that is 100 ms newer than the transaction.
     vi.spyOn(sim, 'wallMs', 'get').mockReturnValueOnce(sim.wallMs + 100);

@@ -10,6 +10,8 @@
 //   held calls on, and `stop()` only lets later calls pass.
 // - `stagedOn` lists the nodes with a stage on disk. `sim.store` writes a record directly to the
 //   given replicas.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test, vi } from 'vitest';
 import { StageTable } from '../../../src/replica/stages/stage-table.js';
@@ -54,6 +56,7 @@ describe('an acknowledged commit that is still staged when a snapshot closes', (
   });
 
   test('is missing from the backup with the planted defect that the snapshot does not wait', async () => {
+    // The replica still closes the snapshot, but does not await the release of its stages.
     around(StageTable, 'closeUpTo', async (close, given) => void close(...given));
     expect(await backUpWhileStaged()).toEqual([]);
   });
@@ -87,6 +90,8 @@ describe('a transaction whose stage is sent before a snapshot, but arrives after
   });
 
   test('breaks the law atomic-backup with the planted defect that replicas still vote', async () => {
+    // The replica still waits for its stages, but does not note the time up to which it must
+    // refuse.
     around(StageTable, 'closeUpTo', (_, __, stages) => stages.whenReleased());
     expect(await deliverStageAfterBackup()).toEqual(['atomic-backup']);
   });

@@ -8,6 +8,8 @@
 // - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
 //   held calls on, and `stop()` only lets later calls pass.
 // - `sim.store` writes a record directly to the given replicas.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';

@@ -16,6 +16,8 @@
 // - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
 //   serve and no stage is left.
 // - `testSafeguard` runs `play` twice, the second time with a planted defect.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { expect, test } from 'vitest';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
@@ -70,6 +72,7 @@ testSafeguard('a node that is cut off unlocks the keys of a failed commit', {
     }),
   expected: ['unknown', 'stored', ''],
   defect: 'a vote cannot be withdrawn',
+  // n1 then keeps its stage, whose lock makes the write fail.
   plant: () => around(Stage, 'withdrawVote', () => {}),
   resultWithDefect: ['unknown', 'NO_QUORUM', 'n1'],
 });
@@ -177,6 +180,7 @@ testSafeguard('a withdrawn vote does not count toward a majority', {
     }),
   expected: 'never',
   defect: 'the coordinator overlooks the withdrawal',
+  // The coordinator's tally is not told, so it counts the withdrawn vote together with that of n2.
   plant: () => around(VoteTally, 'recordWithdrawal', () => {}),
   resultWithDefect: 'applied',
 });
@@ -202,6 +206,7 @@ testSafeguard('a vote that a promise has reported is not withdrawn', {
     }),
   expected: 'binding',
   defect: 'a promise leaves the vote tentative',
+  // A promise calls `bindVote` before it reports the stage. This one succeeds, but binds nothing.
   plant: () => around(Stage, 'bindVote', () => true),
   resultWithDefect: 'withdrawn',
 });

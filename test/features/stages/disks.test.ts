@@ -14,6 +14,8 @@
 // - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
 //   serve and no stage is left.
 // - `testSafeguard` runs `play` twice, the second time with a planted defect.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
@@ -186,10 +188,13 @@ testSafeguard('keys can be deleted from disks that fill up between the vote and 
       fillDisks();
       resume();
       await sim.sleep(RECOVERY_MS);
+      // A second transaction checks both new values, and deletes `a`.
       return commit(sim, 'n1', transactionOf(sim, { a: undefined }, { a: 'new', b: 'new' }));
     }),
   expected: 'applied',
   defect: 'a release needs free disk space',
+  // A release normally uses the space that its vote has reserved. This one asks for space again,
+  // and is refused, so the stage keeps its keys locked.
   plant: () =>
     around(RecordGroup, 'applyReleased', (apply, [write], group) =>
       group['rules'].space?.admit(write.record.length, 'repair') === false

@@ -4,6 +4,8 @@
 //
 // `onNodes` simulates one node per zone letter, in virtual time. `stream` is a seeded random
 // generator.
+// `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+// original method, the arguments and the instance.
 
 import { expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';

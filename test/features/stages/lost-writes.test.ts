@@ -15,6 +15,8 @@
 // - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
 //   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
 // - `testSafeguard` runs `play` twice, the second time with a planted defect.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test, vi } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
@@ -99,7 +101,8 @@ testSafeguard('a round waits for a replica that starts late', {
     }),
   expected: NEW,
   defect: 'a promise does not report a restart',
-  // Omits the last argument, `hasRestarted`.
+  // Omits the last argument, `hasRestarted`. The round then trusts that n2 has never voted, and
+  // aborts without n3.
   plant: () =>
     around(PrepareTally, 'recordPromise', (record, [slot, found, horizon, staged]) =>
       record(slot, found, horizon, staged),
@@ -111,12 +114,15 @@ testSafeguard('the replica that has lost the stage still reports the transaction
   play: () =>
     onNodes('abc', async (sim) => {
       const update = await loseStages(sim, 'n2');
+      // Recovery must not decide the transaction before the query does.
       pauseRecovery();
       await start(sim, 'n1', 'n2', 'n3');
       return outcomeOf(sim, 'n2', update);
     }),
   expected: 'applied',
   defect: 'a guarded accept succeeds on a replica that has the stage',
+  // n2's round is guarded: it asks only n2 for a promise, finds no stage, and proposes an abort.
+  // Only the stages on n1 and n3 keep them from accepting it.
   plant: hideStagesFromGuards,
   resultWithDefect: 'never',
 });

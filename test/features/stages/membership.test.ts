@@ -9,6 +9,8 @@
 // - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
 //   held calls on, and `stop()` only lets later calls pass.
 // - `stagedOn` lists the nodes with a stage on disk.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test, vi } from 'vitest';
 import { StageRecovery } from '../../../src/coordinator/transactions/stages/stage-recovery.js';
@@ -149,6 +151,7 @@ async function returnAfterChange(
 /** The part that two cases share: n1 is the only replica of the key that survives. */
 const LONE_SURVIVOR = {
   defect: 'recovery insists on a majority',
+  // After a rescue, `chooseDeciders` narrows the route to the survivors. This keeps all replicas.
   plant: () => around(StageRecovery, 'chooseDeciders', async (_, [, route]) => route),
   resultWithDefect: 'unavailable',
   async scene(sim: ChangingCluster) {
@@ -213,6 +216,7 @@ const CASES: readonly Case[] = [
       return readEventually(sim);
     },
     defect: 'replicas vote during a change',
+    // The commit must use intents. With the defect, its stages are still open at the switch.
     plant: stageAlways,
     resultWithDefect: 'unavailable',
   },
@@ -236,6 +240,7 @@ const CASES: readonly Case[] = [
       return returnAfterChange(sim, change, staying, () => writes.clear());
     },
     defect: 'the voter keeps the other partitions of its stage',
+    // `partitions` are those of the discarded stages, which n3 must copy again. This lists none.
     plant: () =>
       around(MemberListStore, 'findLostStages', (find, given) => ({
         ...find(...given),
@@ -269,6 +274,7 @@ const CASES: readonly Case[] = [
       return returnAfterChange(sim, change, staying, () => writes.clear());
     },
     defect: 'the voter keeps the other partitions of the second stage',
+    // n3 discards both stages, but copies only the partitions of the first again.
     plant: () =>
       around(MemberListStore, 'findLostStages', (find, given) => {
         const lostStages = find(...given);
@@ -299,6 +305,7 @@ const CASES: readonly Case[] = [
       return readEventually(sim);
     },
     defect: 'recovery waits for the survivor that is being rebuilt',
+    // `findSurvivors` must leave out n2, which has no data yet. All survivors have to agree.
     plant: () => around(Reconfiguration, 'findSurvivors', async () => ['n1', 'n2']),
     resultWithDefect: 'unavailable',
   },
@@ -336,6 +343,7 @@ const CASES: readonly Case[] = [
       return readEventually(sim);
     },
     defect: 'replicas vote as soon as they are upgraded',
+    // Until finalize, commits must use intents, which the earlier version can read.
     plant: stageAlways,
     resultWithDefect: undefined,
   },

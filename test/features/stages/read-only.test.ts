@@ -13,6 +13,8 @@
 //   held calls on, and `stop()` only lets later calls pass.
 // - `stagedOn` lists the nodes with a stage on disk. `sim.store` writes a record directly to the
 //   given replicas.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';

@@ -17,6 +17,8 @@
 //   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
 // - `isConnected` holds once all nodes serve, which is after any rebuild has ended.
 // - `testSafeguard` runs `play` twice, the second time with a planted defect.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { expect, test } from 'vitest';
 import { StageReleases } from '../../../src/coordinator/transactions/stages/stage-releases.js';
@@ -154,6 +156,7 @@ testSafeguard('a delayed stage does not form a majority with a vote that was los
     }),
   expected: ['lost', ['other', 'old']],
   defect: 'sources still vote for stages that were sent before the rebuild',
+  // A source calls `expire` when a rebuild begins, to refuse all stages that are still in transit.
   plant: () => around(Guards, 'expire', () => {}),
   resultWithDefect: ['applied', ['other', 'new']],
 });
@@ -184,6 +187,7 @@ testSafeguard('a stage in a restored old folder neither overwrites later values 
     }),
   expected: ['later', undefined],
   defect: 'a rebuild keeps the stage',
+  // A node that has lost writes calls `discardLostStages` to delete the stages in its folder.
   plant: () => around(MemberListStore, 'discardLostStages', async () => {}),
   resultWithDefect: ['TIMED_OUT', 'TIMED_OUT'],
 });
@@ -206,6 +210,7 @@ testSafeguard('the repair of a record gets a commit that is left only in the sta
   defect: 'a source neither waits for its stages nor consults them in a read',
   plant() {
     skipWaitForStages();
+    // `beforeRead` makes a read wait for the key's stage, which would also protect the repair.
     around(ReadGate, 'beforeRead', () => undefined);
   },
   resultWithDefect: ['old', 'new'],
@@ -231,6 +236,7 @@ testSafeguard('two replicas with the same damaged record repair it from their co
     ),
   expected: 'applied',
   defect: 'a repair ignores the local stage',
+  // A repair looks up the key's stage with `findSynced`. This reports that there is none.
   plant: () => around(StageTable, 'findSynced', () => undefined),
   resultWithDefect: 'none',
 });

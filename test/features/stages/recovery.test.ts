@@ -14,6 +14,8 @@
 // - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
 //   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
 // - `testSafeguard` runs `play` twice, the second time with a planted defect.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test } from 'vitest';
 import { Round } from '../../../src/coordinator/paxos/round.js';
@@ -161,6 +163,8 @@ testSafeguard('a query for the outcome finds a commit that exists only as stages
   expected: ['applied', NEW],
   defect: 'both the promises and the accepts of a guarded round ignore stages',
   plant() {
+    // The query's round is guarded: it asks one replica for a promise, and the others check for a
+    // stage as they accept. Either step would find the stage, so the defect must break both.
     hideStages(({ isGuarded }) => isGuarded);
     hideStagesFromGuards();
   },
@@ -231,6 +235,7 @@ test('a replica keeps its stage if a promise blocks the release, and recovers th
     const [releases, accepts] = [holdBack(sim, 'release'), holdBack(sim, 'accept')];
     expect(await commit(sim, 'n1', update)).toBe('applied');
     await sim.sleep(DELIVERY_MS);
+    // The promised ballot is above that of the release, so n2 and n3 must refuse the release.
     for (const id of ['n2', 'n3']) await promiseOn(sim, id, update);
     await releases.deliver();
     expect([stagedOn(sim), valueOn(sim, 'n2', 'a')]).toEqual(['n2 n3', 'old']);
@@ -294,6 +299,7 @@ testSafeguard('a stage that arrives after an abort does not commit', {
     }),
   expected: ['never', OLD],
   defect: 'a replica votes after a round on the decision',
+  // `hasSeenNoRound` refuses the vote if the replica has a promise or decision for the transaction.
   plant: () => around(StageGroup, 'hasSeenNoRound', () => true),
   resultWithDefect: ['applied', NEW],
 });
@@ -323,6 +329,7 @@ testSafeguard(
       }),
     expected: 'never',
     defect: 'a majority of votes commits without a decision',
+    // The coordinator takes its two votes for a unanimous vote, which commits without a round.
     plant: () => around(StageVotes, 'collect', (collect) => collect().then(() => 'unanimous')),
     resultWithDefect: 'applied',
   },
@@ -346,6 +353,7 @@ testSafeguard(
       }),
     expected: ['applied', 'lost'],
     defect: 'a stage does not lock its keys',
+    // A replica looks for another stage on the key with `findLock` before it votes.
     plant: () => around(StageTable, 'findLock', () => undefined),
     resultWithDefect: ['applied', 'applied'],
   },
@@ -384,6 +392,7 @@ testSafeguard(
       }),
     expected: ['lost', ['missed', 'old']],
     defect: 'replicas vote despite a newer record',
+    // `mayLock` refuses the vote if the replica has a newer record than the coordinator has read.
     plant: () => around(StageGroup, 'mayLock', () => true),
     resultWithDefect: ['applied', NEW],
   },

@@ -1,6 +1,7 @@
 // The decision of a staged commit is stored as a tombstone, which tombstone GC drops once the
 // horizon has passed it. Replicas also refuse records below their horizon. So a horizon must not
-// pass a stage, and no replica may vote below its horizon.
+// pass a stage. And no replica may vote for a transaction whose id is below its horizon, because GC
+// may have dropped a decision to abort it.
 //
 // - `withSimCluster(3)` simulates n1, n2 and n3 in virtual time.
 // - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
@@ -15,6 +16,8 @@
 // - `stagedOn` lists the nodes with a stage on disk. `readSettled` reads `a` and `b` once all nodes
 //   serve and no stage is left. `sim.store` writes a record directly to the given replicas.
 // - `testSafeguard` runs `play` twice, the second time with a planted defect.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
@@ -58,6 +61,11 @@ function giveUpOnStages(): void {
   around(StageTable, 'whenReleased', async () => refused('UNAVAILABLE', 'recovery has failed'));
 }
 
+/** A planted defect: a replica agrees to a horizon as if it had no stage at or below it. */
+function letHorizonsPassStages(): void {
+  around(StageTable, 'hasAnyUpTo', () => false);
+}
+
 function hasRecord(sim: SimCluster, key: Uint8Array): boolean {
   return ALL.some((id) => sim.machine(id).disk.holds(recordKey(key)) !== undefined);
 }
@@ -94,17 +102,18 @@ testSafeguard(
       }),
     expected: 'applied',
     defect: 'a horizon passes a stage',
-    plant: () => around(StageTable, 'hasAnyUpTo', () => false),
+    plant: letHorizonsPassStages,
     resultWithDefect: 'none',
   },
 );
 
-testSafeguard('tombstone GC keeps the decision of a commit by a majority while its stages remain', {
+testSafeguard('GC keeps the decision of a commit with two of three votes until its release', {
   play: () =>
     withSimCluster(3, QUICK_GC, async (sim) => {
       const update = await setUpUpdate(sim);
       giveUpOnStages();
       const resume = pauseRecovery();
+      // n3 never votes. Without a unanimous vote, n1 must store the decision in order to commit.
       holdBack(sim, 'stage', 'n3');
       const releases = holdBack(sim, 'release');
       expect(await commit(sim, 'n1', update)).toBe('applied');
@@ -122,7 +131,7 @@ testSafeguard('tombstone GC keeps the decision of a commit by a majority while i
     }),
   expected: NEW,
   defect: 'a horizon passes a stage',
-  plant: () => around(StageTable, 'hasAnyUpTo', () => false),
+  plant: letHorizonsPassStages,
   resultWithDefect: OLD,
 });
 
@@ -149,11 +158,14 @@ testSafeguard('an aborted transaction cannot commit after tombstone GC has dropp
       const update = await setUpUpdate(sim);
       expect(await outcomeOf(sim, 'n2', update)).toBe('never');
       await sim.until(() => !hasRecord(sim, update.decisionKey));
+      // The aborted transaction arrives late, when no replica remembers the abort.
       await commit(sim, 'n1', update);
       return readSettled(sim);
     }),
   expected: OLD,
   defect: 'a replica votes below its horizon',
+  // `hasSeenNoRound` allows a vote only if the replica has no trace of the transaction, and the
+  // transaction's id is above the horizon. GC has removed the traces, so only the horizon is left.
   plant: () => around(StageGroup, 'hasSeenNoRound', () => true),
   resultWithDefect: NEW,
 });

@@ -8,6 +8,8 @@
 // - `holdBack` holds one kind of call to all nodes, or to the given ones. `deliver()` sends the
 //   held calls on, and `stop()` only lets later calls pass.
 // - `stagedOn` lists the nodes with a stage on disk.
+// - `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+//   original method, the arguments and the instance.
 
 import { describe, expect, test, vi } from 'vitest';
 import { ReadGate } from '../../../src/replica/reads/read-gate.js';
@@ -35,6 +37,7 @@ describe.each(['the feeder', 'the replica that the feeder compares with'])(
           const feeder = sim.feeders[0]?.id ?? '';
           const [coordinator = '', peer = ''] = ['n1', 'n2', 'n3'].filter((id) => id !== feeder);
           const [holder, nonVoter] = who === 'the feeder' ? [feeder, peer] : [peer, feeder];
+          // A comparison awaits `whenReleased`. With the defect, that resolves despite the stage.
           if (hasDefect)
             vi.spyOn(sim.node(holder).replica.stages, 'whenReleased').mockResolvedValue(undefined);
           const resume = pauseRecovery();
@@ -79,6 +82,7 @@ function watchAfterCommit(): Promise<string[]> {
     // The watch reaches its feeder before the releases reach the three replicas.
     await sim.sleep(10);
     expect(await releases.deliver()).toHaveLength(3);
+    // The first resolved timestamp shows that the watch has started.
     await sim.until(() => seen.resolvedMs > 0);
     await kv.put('b', 'after');
     await sim.until(() => seen.lines.includes('b=after'));
@@ -92,6 +96,7 @@ describe('a commit that was acknowledged just before a watch starts from now', (
   });
 
   test('is delivered as a change with the planted defect that the watch does not wait for the release', async () => {
+    // `beforeScan` reports the stages that the start of a watch must wait for. This reports none.
     around(ReadGate, 'beforeScan', () => undefined);
     expect(await watchAfterCommit()).toEqual(['a=before', 'b=after']);
   });

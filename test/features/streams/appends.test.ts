@@ -62,6 +62,7 @@ describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) =
         delayed.release();
         await appending;
         expect(await eventsOf(kv.stream('s').read())).toEqual(['d', 'late']);
+        // The position that the append had first found holds a placeholder or nothing.
         expect(await kv.get(`stream/s/#at/000000000000000${length}`)).toBeFalsy();
       }),
   );
@@ -72,15 +73,20 @@ describe.each(Object.entries(APPENDS))('%s that a trim overtakes', (_, append) =
       withThreeNodes(async (kv, sim) => {
         await kv.stream('s').append(['a']);
         const delayed = await delayedClient(sim, isTrimPointUnreadable ? '#at-oldest' : undefined);
+        // An append reads the trim point after its write only if its version is at least half an
+        // hour above that of the previous commit. So let hours pass after `a`, and let the nodes
+        // adjust.
         setClocks(sim, 3 * HOUR_MS);
         await sim.sleep(3_000);
         const appending = append(delayed.kv).catch((error: unknown) => error);
         await delayed.untilHeld();
         await overtake(kv);
-        // Only wrong clocks would remove the placeholder this early.
+        // Remove the placeholder at the append's position, as only wrong clocks would this early.
         await kv.delete('stream/s/#at/0000000000000001');
         await sim.sleep(1_000);
         delayed.release();
+        // The write succeeds, at the trimmed position 1. If the client can read the trim point, it
+        // sees that. If it cannot, it cannot rule that out. Either way, it must not report success.
         expect(await appending).toMatchObject({ outcome: 'unknown' });
       }),
   );

@@ -4,6 +4,8 @@
 // `withSimCluster(n)` simulates the nodes n1, n2, ... in virtual time. `pauseBeforeDecision` makes
 // the next commit use intents, and returns a gate at which that commit waits once they are placed.
 // `withoutSettling` turns off the background cleanup of abandoned transactions.
+// `around(Class, 'method', instead)` replaces a method until the test ends. `instead` gets the
+// original method, the arguments and the instance.
 
 import { expect, test } from 'vitest';
 import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
@@ -91,6 +93,7 @@ test("a scan returns a committed transaction's value, not an older plain write t
     n1.disk.restore(folder);
     n1.start();
     await sim.until(() => n1.node?.replica.connected === true);
+    // `contentsOf` scans all keys.
     expect(await contentsOf(kv)).toEqual({ a: 'new' });
   }));
 

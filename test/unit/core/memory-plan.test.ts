@@ -28,13 +28,16 @@ test('a memory plan leaves 148 MiB, and room for garbage, beside its buffers, ca
         plan.recordBytes + plan.chosenBytes,
         plan.changeBytes + plan.indexBytes,
       ];
+      // Even the smallest budget gives each part a useful size.
       expect(Math.min(...parts)).toBeGreaterThanOrEqual(4 * MIB);
-      // A node's base memory is 156 MiB. It includes the first 8 MiB of the block cache, which
-      // leaves 148. Garbage gets an eighth of the rest, up to 128 MiB.
-      const garbageBytes = Math.min(Math.floor((totalBytes - 156 * MIB) / 8), 128 * MIB);
-      expect(parts.reduce((left, bytes) => left - bytes, totalBytes)).toBe(
-        148 * MIB + garbageBytes,
-      );
+      // The base is what any node needs for its code, heap and connections.
+      const baseBytes = 156 * MIB;
+      // Garbage gets an eighth of the budget above the base, up to 128 MiB.
+      const garbageBytes = Math.min(Math.floor((totalBytes - baseBytes) / 8), 128 * MIB);
+      // The base includes 8 MiB of the block cache, which `parts` counts too. That leaves 148 MiB.
+      const baseWithoutCacheBytes = baseBytes - 8 * MIB;
+      const leftBytes = parts.reduce((left, bytes) => left - bytes, totalBytes);
+      expect(leftBytes).toBe(baseWithoutCacheBytes + garbageBytes);
     }),
     { seed: 1 },
   );

@@ -187,6 +187,7 @@ describe('a staged record', () => {
     expect(Math.min(passedChecks, cases - passedChecks)).toBeGreaterThan(cases / 3);
   });
 
+  // The fields of a record that a Paxos round has just written.
   const recent = { version: at(-1), dedupTable: encodeDedupTable(ZERO_VERSION, []) };
   const intent = {
     decisionKey: DECISION_KEY,

@@ -1,9 +1,12 @@
 // A store is marked as *suspect* (the file `check-tables`) until all its tables have passed a
 // check, so that the next start checks them first.
 //
-// `deferStartupCheck` lets a node check its tables while it scans its keys at startup.
-// `checkNext(key)` checks the next table that the scan has reached, and returns false if there is
-// none. Without a key, it takes any table that is left. A table is *live* if LevelDB lists it.
+// - `deferStartupCheck` lets a node check its tables while it scans its keys at startup.
+// - `checkNext(key)` checks the next table that the scan has reached, and returns false if there is
+//   none. Without a key, it takes any table that is left.
+// - `checkSlice(slice, sliceCount)` checks one share of the tables. Slice 0 of 1 is all of them.
+// - `investigate(error)` starts a check in the background after a store error: of all tables if the
+//   error is `corrupt`, and otherwise of the table that its message names.
 
 import { randomBytes } from 'node:crypto';
 import {
@@ -23,16 +26,22 @@ import { parseTables } from '../../../src/io/level/files/table-listing.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
-/** One table for each of the keys a, b and c. They are numbered in another order. */
+/**
+ * Creates one table for each of the keys a, b and c. They are written in another order, so that the
+ * order of their file numbers is not that of their keys.
+ */
 async function createChecker() {
   const folder = tempFolder();
   const database = new LevelDB(folder, { keyEncoding: 'view', valueEncoding: 'view' });
   for (const key of 'cab') {
     await database.put(Buffer.from(key), randomBytes(100));
+    // Any compaction first writes the new key to a table. The range `z` has no keys, so no tables
+    // are merged.
     await database.compactRange(Buffer.from('z'), Buffer.from('z'));
   }
   const listing = database.getProperty('leveldb.sstables');
   await database.close();
+  // The checker awaits `pause` before its disk reads, so that requests go first.
   const [onDamage, pause] = [vi.fn(), vi.fn(async () => {})];
   return {
     folder,
@@ -55,6 +64,7 @@ test.each([false, true])(
     const { checker, onDamage, pause, tableOfC, isSuspect } = await createChecker();
     if (isDamaged) truncateSync(tableOfC, 100);
     await checker.deferStartupCheck();
+    // The scan reports each key twice, and only the first report finds a table to check.
     const checked: boolean[] = [];
     for (const key of 'aabb') checked.push(await checker.checkNext(Buffer.from(key)));
     expect(checked).toEqual([true, false, true, false]);
@@ -69,21 +79,25 @@ test.each([false, true])(
 );
 
 test.each([true, false])(
-  'an I/O error in a broken table is damage only if the table is live, even if the store closes at once (live: %s)',
-  async (isLive) => {
+  'a broken table that an I/O error names is damage only if LevelDB lists it (listed: %s)',
+  async (isListed) => {
     const { checker, folder, onDamage, tableOfC, isSuspect } = await createChecker();
-    const table = isLive ? tableOfC : join(folder, '000999.ldb');
+    // A file that LevelDB does not list is the unfinished output of a compaction.
+    const table = isListed ? tableOfC : join(folder, '000999.ldb');
     writeFileSync(table, 'unfinished');
     checker.investigate(new StoreError('failed', `IO error: ${table}: Input/output error`));
+    // `stop` waits for the table that is being checked, so even an immediate stop hides no damage.
     await checker.stop();
-    expect(onDamage).toHaveBeenCalledTimes(Number(isLive));
-    expect(isSuspect()).toBe(isLive);
+    expect(onDamage).toHaveBeenCalledTimes(Number(isListed));
+    expect(isSuspect()).toBe(isListed);
   },
 );
 
 test('a table that cannot be opened counts as neither checked nor damaged', async () => {
   const { checker, onDamage, tableOfC, isSuspect } = await createChecker();
   renameSync(tableOfC, `${tableOfC}.moved`);
+  // A link to itself cannot be opened (ELOOP). A missing file would not do, because the checker
+  // takes it for a table that a compaction has replaced.
   symlinkSync(tableOfC, tableOfC);
   await checker.deferStartupCheck();
   for (const key of 'ab') await checker.checkNext(Buffer.from(key));
@@ -94,13 +108,15 @@ test('a table that cannot be opened counts as neither checked nor damaged', asyn
   expect(isSuspect()).toBe(false);
 });
 
-test('a clean check does not cancel the damage that another has found', async () => {
+test('a store stays suspect once a check has found damage, even if a later check finds none', async () => {
   const { checker, tableOfC, isSuspect } = await createChecker();
   const intact = readFileSync(tableOfC);
   truncateSync(tableOfC, 100);
   await expect(checker.checkSlice(/* slice */ 0, /* sliceCount */ 1)).rejects.toMatchObject({
     reason: 'corrupt',
   });
+  // The table is intact again. `investigate` starts a second check of all tables, which would clear
+  // the suspicion if it were the first. `checkSlice` joins that check, to wait for its end.
   writeFileSync(tableOfC, intact);
   checker.investigate(new StoreError('corrupt', 'bad block'));
   await checker.checkSlice(/* slice */ 0, /* sliceCount */ 1);

@@ -24,7 +24,7 @@ const KEYS = Array.from({ length: 30 }, (_, i) => bytes(`key/${i}`));
 function fill({ replica }: TestReplica, atMs: number): void {
   KEYS.forEach((key, i) => {
     const kind = KINDS[(i + atMs) % KINDS.length] as string;
-    replica.apply(applyCall(key, recordFor({ key, atMs: atMs + i, kind })), 0);
+    replica.apply(applyCall(key, recordFor({ key, atMs: atMs + i, kind })), /* slot */ 0);
   });
 }
 
@@ -68,7 +68,7 @@ describe('the trees after a restart', () => {
     expect(summarizeTrees(node.replica.trees)).toEqual(
       summarizeTrees(await treesOnDisk(disk.store)),
     );
-    const partition = partitionOf(hashKey(KEYS[1] as Buffer, false));
+    const partition = partitionOf(hashKey(KEYS[1] as Buffer, /* keyGroups */ false));
     // KEYS[1] expires, and the time from which tombstone GC may drop it was saved too.
     expect(node.replica.trees.dropTimes(partition).earliestMs).toBeLessThan(Infinity);
   });
@@ -88,7 +88,10 @@ describe('the trees after a restart', () => {
 
   test.each([
     ['the list of them is damaged', TREES_KEY],
-    ['one of them is damaged', treeKey(partitionOf(hashKey(KEYS[0] as Buffer, false)))],
+    [
+      'one of them is damaged',
+      treeKey(partitionOf(hashKey(KEYS[0] as Buffer, /* keyGroups */ false))),
+    ],
   ])('are rebuilt when %s', async (_, entry) => {
     const disk = await createStoppedDisk();
     await editEntry(disk, entry, flipLastBit);
@@ -146,5 +149,5 @@ test('a damaged record is left out of rebuilt trees, and its key is remembered',
   expect(await node.replica.status()).toMatchObject({ treesReady: true, corruptKeys: 1 });
   // The damaged record is still on disk.
   const cursor = disk.store.cursor(ALL_RECORDS);
-  expect(await cursor.next(100)).toHaveLength(KEYS.length);
+  expect(await cursor.next(/* limit */ 100)).toHaveLength(KEYS.length);
 });

@@ -48,10 +48,14 @@ export function proposeAtId(state: State, round: Round): Event {
   const { transaction, ballot, wants } = round.plan;
   if (ballot !== ID_BALLOT || round.phase !== 'preparing' || !mayStart(state, round)) return;
   const isStaged = state.stages.some(({ plan }) => plan.version === wants);
-  if (!isStaged && !isFresh(state, transaction) && !planted(state, 'a fallback needs no drop'))
+  if (
+    !isStaged &&
+    !isFresh(state, transaction) &&
+    !planted(state, 'a fallback starts while its stage can commit')
+  )
     return;
   propose(round, wants);
-  if (planted(state, 'a proposal at the id counts as chosen')) round.phase = 'chosen';
+  if (planted(state, 'a proposal at ballot 1 needs no accepts')) round.phase = 'chosen';
   return `the commit of ${wants} is proposed without a prepare`;
 }
 
@@ -66,7 +70,7 @@ export function promiseDecision(state: State, replica: Replica, round: Round): E
   raiseDecisionPromise(replica, transaction, ballot);
   round.found = newer(round.found, decisionOn(replica, transaction));
   if (near === undefined) countPromise(state, replica, round, reported);
-  else if (reported === 0 || planted(state, 'a guarded round ignores a stage'))
+  else if (reported === 0 || planted(state, 'a round stays guarded after finding a stage'))
     sendGuards(state, replica, round);
   return `promises ballot ${ballot} for decision ${transaction}, and reports stage ${reported}`;
 }
@@ -82,7 +86,10 @@ function reportStage(state: State, replica: Replica, transaction: number): numbe
 /** Once a promise has reported the coordinator's own vote, that vote cannot be withdrawn. */
 function bindVote(state: State, replica: Replica): void {
   const stage = stageOn(state, replica) as Stage;
-  if (replica.slot === stage.plan.coordinator && !planted(state, 'a reported vote is withdrawn'))
+  if (
+    replica.slot === stage.plan.coordinator &&
+    !planted(state, 'the coordinator withdraws a vote that a round has seen')
+  )
     stage.ownVote = 'binding';
 }
 
@@ -104,7 +111,7 @@ function needsLastReplica(state: State, round: Round): boolean {
 export function stopAsking(state: State, round: Round): Event {
   if (round.phase !== 'preparing' || countSlots(round.answers) < MAJORITY) return;
   const hasRestarted = state.stages.some(({ lostBy }) => (lostBy & round.answers) !== 0);
-  if (hasRestarted && !planted(state, 'a round does not wait after a restart')) return;
+  if (hasRestarted && !planted(state, 'a round trusts a replica that has restarted')) return;
   propose(round, chooseOutcome(state, round));
   return `ballot ${round.plan.ballot} goes on without the last replica`;
 }
@@ -113,7 +120,7 @@ export function stopAsking(state: State, round: Round): Event {
 function findMajorityStage(state: State, { reported }: Round): number {
   const [first = 0, second = 0] = reported;
   if (planted(state, 'one stage lets recovery commit')) return first;
-  if (planted(state, 'recovery does not compare versions')) return second && first;
+  if (planted(state, 'recovery counts two different stages as a majority')) return second && first;
   return reported.find((version, index) => version === reported[index + 1]) ?? 0;
 }
 
@@ -150,7 +157,7 @@ export function acceptGuarded(state: State, replica: Replica, round: Round): Eve
   if (round.phase !== 'guarded' || !hasSlot(round.guardsInFlightTo, replica.slot)) return;
   if (ballot < decisionPromise(replica, transaction)) return;
   if (decisionOn(replica, transaction).ballot > round.found.ballot) return;
-  const ignoresStage = round.plan.isLegacy || planted(state, 'a guard ignores a stage');
+  const ignoresStage = round.plan.isLegacy || planted(state, 'a guarded accept ignores a stage');
   if (stageOn(state, replica)?.plan.transaction === transaction && !ignoresStage) return;
   propose(round, round.proposed);
   return `checks the guard and ${acceptDecision(state, replica, round)}`;

@@ -90,10 +90,10 @@ function rebuiltReplica({ replicas, rebuild }: State): Replica {
  */
 export function listPromises(state: State, source: Replica): Event {
   if (!hasSlot(state.rebuild.toList, source.slot)) return;
-  if (isLocked(state, source, 'a source does not wait for its stages')) return;
+  if (isLocked(state, source, 'a rebuild copies from a replica that holds a stage')) return;
   const others = ~slotBit(source.slot);
   state.rebuild.toList &= others;
-  if (!planted(state, 'a source does not expire stages in flight'))
+  if (!planted(state, 'a source votes for a stage sent before the rebuild'))
     for (const stage of state.stages) stage.inFlightTo &= others;
   for (const round of state.rounds) round.guardsInFlightTo &= others;
   const target = rebuiltReplica(state);

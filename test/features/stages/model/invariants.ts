@@ -18,7 +18,7 @@ const VIOLATIONS = [
   ['a dirty read', hasDirtyRead],
   ['a stale read', hasStaleRead],
   ['a lost update', hasLostUpdate],
-  ['a lost write', hasLostWrite],
+  ['a false acknowledgment', hasFalseAcknowledgment],
 ] as const;
 
 export type Violation = (typeof VIOLATIONS)[number][0];
@@ -86,7 +86,7 @@ function hasLostUpdate(state: State): boolean {
 }
 
 /** A majority would acknowledge a write as shadowed, although no replica stores anything as new. */
-function hasLostWrite(state: State): boolean {
+function hasFalseAcknowledgment(state: State): boolean {
   return state.writes.some(
     ({ plan: { version } }) =>
       state.replicas.every(({ record }) => record.ballot < version) &&

@@ -1,23 +1,26 @@
 // Explores small setups of the model of staged commits (model.ts). Each scenario must be safe in
 // every order of events, must reach its goals, and must become unsafe with each of its planted
-// defects. To *drop* a stage is to discard it without a decision.
+// defects.
 //
 // The model has three replicas of one key. Its numbers are versions and ballots, of which only the
-// order matters. A value is represented by the version that wrote it.
+// order matters. A value is represented by the version that wrote it. A setup has three lists, and
+// flags that allow further events. Each flag is explained at its first use.
 //
-// - `stages`: `STAGE` has version 50. `RESENT` is the same transaction through another coordinator,
-//   and `RIVAL` is a second transaction. Both have version 60.
-// - `writes` compete for the key: `plain(version)`, `cas(version)` (a compare-and-set),
-//   `intent(version)` (a retry with intents), `fallback(version)` (intents after a majority has
-//   refused the stage), and `leased(first, second)` (two writes under one ballot lease).
-// - `rounds` run on the decision: `abort(ballot)` is a recovery, and `lookup(ballot)` only reads.
-//   `commit(version, ballot)` tries to commit, as does `commitAtId(version)` with the lowest
-//   ballot, 1, which is the transaction id. `guarded(round, near)` asks only the replica `near` for
-//   a promise, and `legacy(round)` behaves as release 0.9.0 does.
-// - A last argument `RIVAL.transaction` assigns a write or round to the second transaction.
-// - The flags allow further events: `crashes`, `copies` of records by repair, `earlyReads` of a
-//   committed stage before its release is stored, a `diskLoss` with a rebuild, a `lostWrite` of a
-//   stage in a restart, and `withdrawals` of the coordinator's own vote.
+// `stages` are the attempts to commit:
+// - `STAGE` has version 50, and the first replica is its coordinator.
+// - `RESENT` (version 60) is the same transaction, sent again through another coordinator.
+// - `RIVAL` (version 60) is a second transaction. Its writes and rounds name `RIVAL.transaction`.
+//
+// `writes` compete for the key:
+// - `plain(version)` is a plain write, and `cas(version)` a compare-and-set.
+// - `intent(version)` is an attempt to commit with intents instead of a stage.
+//
+// `rounds` are Paxos rounds on the transaction's decision:
+// - `abort(ballot)` is a recovery. It aborts, unless it finds a decision or a majority of stages.
+// - `commit(version, ballot)` tries to commit the attempt with that version.
+// - `commitAtId(version)` does so without a prepare, at ballot 1, which is the transaction id.
+//
+// To *drop* a stage is to discard it without a decision. To *pass* a stage is to ignore its lock.
 
 import { describe, expect, test } from 'vitest';
 import type { Defect } from './defects.js';
@@ -46,7 +49,10 @@ interface Scenario {
   readonly setup: Setup;
   /** States that must be reachable, which shows that the scenario exercises what it is meant to. */
   readonly goals: Record<string, Goal>;
-  /** The first violation that each defect causes. */
+  /**
+   * The first violation that each defect causes. `two outcomes` means that two final decisions of
+   * one transaction differ.
+   */
   readonly defects: Partial<Record<Defect, Violation>>;
 }
 
@@ -55,7 +61,8 @@ const happens =
   (text: string): Goal =>
   (_, event) =>
     event.includes(text);
-// Sets of replicas are bit masks, with one bit per replica.
+// Sets of replicas are bit masks, with one bit per replica. A stage's `votes` are those that its
+// coordinator has counted, and `heldBy` are the replicas that store it now.
 const NOBODY = 0;
 const FIRST_REPLICA = 0b001;
 const FIRST_TWO_REPLICAS = 0b011;
@@ -68,15 +75,21 @@ const commitsOn = (state: State, base: number) =>
 
 const SCENARIOS: Record<string, Scenario> = {
   crashes: {
+    // With `crashes`, replicas may crash at any time. With `earlyReads`, a replica that learns of
+    // the commit serves the staged value before it has stored the release.
     setup: { stages: [STAGE], rounds: [abort(2)], crashes: true, earlyReads: true },
     goals: {
-      'a commit in one round trip': (state) =>
+      // The only round is still `preparing`, so it has not proposed a decision.
+      'the votes alone commit, without a round': (state) =>
         isEverywhere(state, 50) && state.rounds[0]?.phase === 'preparing',
       'a commit by recovery': (state) => hasCommitted(state, 50) && lacksVote(state),
       'an aborted stage is released': (state, event) =>
         event.includes('releases') && !hasCommitted(state, 50),
-      'a release keeps a higher ballot': happens('at ballot 1, having kept ballot 2'),
-      'reads wait again after a crash': happens('forgets the commit'),
+      // The coordinator's release has ballot 1, and the replica has accepted recovery's ballot 2.
+      'a release leaves a newer decision record in place': happens(
+        'at ballot 1, having kept ballot 2',
+      ),
+      'a crash makes a replica forget that its stage has committed': happens('forgets the commit'),
     },
     defects: {
       'a vote stores the value': 'a dirty read',
@@ -95,19 +108,23 @@ const SCENARIOS: Record<string, Scenario> = {
     },
   },
   'a plain write': {
+    // With `copies`, repair may copy records between replicas.
     setup: { stages: [STAGE], writes: [plain(10)], rounds: [commitAtId(50)], copies: true },
     goals: {
       'a stage builds on the write': (state) => commitsOn(state, 10),
       'a replica gets the value without voting': (state) =>
         isEverywhere(state, 50) && lacksVote(state),
-      'a write does not wait': (state) =>
+      // `supersedes` means that the replica's record is at least as new as version 10. The write is
+      // then *shadowed*: it is acknowledged without being stored, and need not wait.
+      'all replicas can acknowledge the write despite their stage': (state) =>
         state.replicas.every((one) => stageOn(state, one) && supersedes(state, one, 10)),
     },
     defects: {
       'a vote ignores a newer record': 'a lost update',
       'plain writes pass a stage': 'a lost update',
       'copies pass a stage': 'a lost update',
-      'a stage supersedes older writes': 'a lost write',
+      // A majority would acknowledge the write, although no replica stores it or anything newer.
+      'an undecided stage shadows older writes': 'a false acknowledgment',
     },
   },
   'an older compare-and-set': {
@@ -126,16 +143,20 @@ const SCENARIOS: Record<string, Scenario> = {
   'two transactions': {
     setup: { stages: [STAGE, RIVAL], earlyReads: true },
     goals: {
-      'a stage builds on an unreleased one': ({ stages: [first, second] }) =>
+      'the second stage builds on the first before its release': ({ stages: [first, second] }) =>
         first?.heldBy === ALL_REPLICAS && second?.base.value === 50,
     },
     defects: { 'two stages share a key': 'a lost update' },
   },
   'a read of the decision': {
+    // `lookup(ballot)` is a round that only reads the decision. It must still commit a stage that
+    // it finds on a majority.
     setup: { stages: [STAGE], rounds: [lookup(2), abort(3)] },
     goals: { 'the read commits': happens('accepts 50 at ballot 2') },
     defects: {
       'a read of the decision ignores stages': 'two outcomes',
+      // A replica refuses a release if it has promised a higher ballot, and must then keep the
+      // stage.
       'a refused release ends the stage': 'two outcomes',
     },
   },
@@ -148,7 +169,7 @@ const SCENARIOS: Record<string, Scenario> = {
     },
     defects: {
       'one vote lets the coordinator propose': 'a stale read',
-      'a proposal at the id counts as chosen': 'two outcomes',
+      'a proposal at ballot 1 needs no accepts': 'two outcomes',
       'an accepted decision counts as a release': 'a dirty read',
     },
   },
@@ -161,10 +182,12 @@ const SCENARIOS: Record<string, Scenario> = {
     defects: { 'a commit ignores an earlier decision': 'two outcomes' },
   },
   'a missing vote and a lost disk': {
+    // With `diskLoss`, one replica loses its disk, and is rebuilt from the other two, its
+    // *sources*.
     setup: { stages: [STAGE], rounds: [commitAtId(50)], diskLoss: true },
     goals: {
       // The second replica (slot 1) has voted and then lost its disk.
-      'a lost vote counts': (state, event) =>
+      'the coordinator proposes the commit with a vote that is lost': (state, event) =>
         event.includes('is proposed') &&
         state.stages[0]?.votes === FIRST_TWO_REPLICAS &&
         state.rebuild.slot === 1,
@@ -172,20 +195,22 @@ const SCENARIOS: Record<string, Scenario> = {
         event.includes('sends its records') && isEverywhere(state, 50) && lacksVote(state),
     },
     defects: {
-      'a source does not wait for its stages': 'a stale read',
-      'a source does not expire stages in flight': 'a stale read',
+      'a rebuild copies from a replica that holds a stage': 'a stale read',
+      'a source votes for a stage sent before the rebuild': 'a stale read',
     },
   },
   'recovery and a lost disk': {
     setup: { stages: [STAGE], rounds: [abort(2)], diskLoss: true },
     goals: {
-      // The rebuild's sources are the other two replicas. `toList` has those not yet contacted.
-      'the sources commit': ({ rebuild }, event) =>
+      // `toList` has the sources that the rebuild has not contacted yet.
+      'recovery accepts the commit during the rebuild': ({ rebuild }, event) =>
         rebuild.toList !== NOBODY && event.includes('accepts 50'),
     },
     defects: { 'a round counts an answer from a lost disk': 'two outcomes' },
   },
   'a guarded round': {
+    // A guarded round asks only the replica `near` for a promise. Another replica supplies the
+    // second promise as it accepts, provided that it has no stage and no newer decision.
     setup: { stages: [STAGE], rounds: [guarded(abort(2), /* near */ 2), commitAtId(50)] },
     goals: {
       'a guarded accept succeeds while another replica has the stage': ({ stages }, event) =>
@@ -193,48 +218,57 @@ const SCENARIOS: Record<string, Scenario> = {
     },
     defects: {},
   },
-  'a lost write': {
+  'a stage that a restart loses': {
+    // With `lostWrite`, one replica's disk may lose its last write, the stage, after all have
+    // voted.
     setup: { stages: [STAGE], rounds: [abort(2)], lostWrite: true },
     goals: {
-      // One replica has lost the stage, so the round needs the promises of all three for ballot 2.
+      // One replica has lost the stage (`lostBy`), and the coordinator has not acknowledged it (it
+      // is only `sent`). Recovery proposes the commit once all three have promised its ballot, 2.
       'the third promise commits': ({ stages, rounds, replicas }) =>
         stages[0]?.lostBy !== NOBODY &&
         stages[0]?.phase === 'sent' &&
         rounds[0]?.proposed === 50 &&
         replicas.every(({ decisionPromises }) => decisionPromises[0] === 2),
-      'a failover does not wait': happens('goes on without the last replica'),
+      // This is allowed only if neither replica that has promised has lost the stage.
+      'recovery can propose without the third promise': happens('goes on without the last replica'),
     },
     defects: {
       'a round asks only a majority': 'two outcomes',
-      'a round does not wait after a restart': 'two outcomes',
+      'a round trusts a replica that has restarted': 'two outcomes',
     },
   },
-  'a lost write and a guarded round': {
+  'a stage that a restart loses, and a guarded round': {
     setup: { stages: [STAGE], rounds: [guarded(abort(2), /* near */ 2)], lostWrite: true },
     goals: { 'a guarded accept succeeds': happens('guard and accepts abort') },
     defects: {
-      'a guarded round ignores a stage': 'two outcomes',
-      'a guard ignores a stage': 'two outcomes',
+      'a round stays guarded after finding a stage': 'two outcomes',
+      'a guarded accept ignores a stage': 'two outcomes',
     },
   },
   'a withdrawn vote': {
+    // With `withdrawals`, the coordinator may take back the vote of its own replica, until it has
+    // counted that vote or a round has seen it in a promise.
     setup: { stages: [STAGE], rounds: [abort(2)], withdrawals: true, crashes: true },
     goals: {
-      'the key is free without any peer': ({ stages }, event) =>
+      // Only the coordinator's replica has ever stored the stage (`writtenBy`). The stage is still
+      // `sent`, so the cause of the drop is the withdrawal, and not a refusal by the other two.
+      'the coordinator drops its stage without the help of another replica': ({ stages }, event) =>
         event.includes('drops') &&
         stages[0]?.phase === 'sent' &&
         stages[0].writtenBy === FIRST_REPLICA,
-      'the others commit': (state) =>
+      'the other two votes commit despite the withdrawal': (state) =>
         state.stages[0]?.ownVote === 'withdrawn' && hasCommitted(state, 50),
     },
     defects: {
-      'a counted vote is withdrawn': 'two outcomes',
-      'a reported vote is withdrawn': 'a stale read',
+      'the coordinator withdraws its vote after counting it': 'two outcomes',
+      'the coordinator withdraws a vote that a round has seen': 'a stale read',
       'a withdrawn vote counts': 'two outcomes',
       'a withdrawn vote counts as a refusal': 'a commit after a drop',
     },
   },
   'a round of release 0.9.0': {
+    // A `legacy` round asks only a majority, even if the third replica could have a stage too.
     setup: { stages: [STAGE], rounds: [legacy(abort(2)), abort(3)] },
     goals: {
       'the rounds disagree': ({ rounds: [first, second] }) =>
@@ -255,22 +289,24 @@ const SCENARIOS: Record<string, Scenario> = {
     },
   },
   'a fallback': {
+    // A fallback is an attempt with intents. It may start only once a majority has refused the
+    // stage, which the coordinator then drops.
     setup: { stages: [STAGE], writes: [fallback(70)], rounds: [commitAtId(70)] },
     goals: {
       'the fallback commits before the drop arrives': (state, event) =>
         hasCommitted(state, 70) && event.includes('drops'),
     },
-    defects: { 'a fallback needs no drop': 'two outcomes' },
+    defects: { 'a fallback starts while its stage can commit': 'two outcomes' },
   },
   'a second stage': {
     setup: { stages: [STAGE, RESENT], rounds: [abort(2)] },
     goals: {
-      'it commits while the first is held': (state) =>
+      'the second stage commits while a replica still holds the first': (state) =>
         hasCommitted(state, 60) && state.stages[0]?.heldBy !== NOBODY,
     },
     defects: {
-      'a drop names no version': 'a stale read',
-      'recovery does not compare versions': 'a commit after a drop',
+      'dropping one stage also drops the other': 'a stale read',
+      'recovery counts two different stages as a majority': 'a commit after a drop',
     },
   },
   'an intent below a plain write': {
@@ -283,6 +319,7 @@ const SCENARIOS: Record<string, Scenario> = {
     defects: { 'a vote ignores an intent': 'a lost update' },
   },
   'a ballot lease': {
+    // Write 10 takes a ballot lease, which lets write 70 (`writes[1]`) skip its prepare.
     setup: { stages: [STAGE], writes: [...leased(10, 70), plain(30)] },
     goals: {
       'the lease is used while a stage is held': ({ stages, writes }) =>

@@ -1,23 +1,11 @@
-// Explores larger setups of the model of staged commits (model.ts) than model.test.ts does.
-// `explore` tries every order of events, and reports any violation of safety, and any goal that no
-// order reaches.
+// Explores larger combinations of the scenarios of model.test.ts, which introduces each kind of
+// participant and fault. `explore` tries every order of events in the model of staged commits
+// (model.ts). No order may violate safety, and at least one must commit the stage.
 //
-// The model has three replicas of one key. Its numbers are versions and ballots, of which only the
-// order matters. A value is represented by the version that wrote it.
-//
-// - `stages`: `STAGE` has version 50. `RESENT` is the same transaction through another coordinator,
-//   and `RIVAL` is a second transaction. Both have version 60.
-// - `writes` compete for the key: `plain(version)`, `cas(version)` (a compare-and-set),
-//   `intent(version)` (a retry with intents), `fallback(version)` (intents after a majority has
-//   refused the stage), and `leased(first, second)` (two writes under one ballot lease).
-// - `rounds` run on the decision: `abort(ballot)` is a recovery, and `lookup(ballot)` only reads.
-//   `commit(version, ballot)` tries to commit, as does `commitAtId(version)` with the lowest
-//   ballot, 1, which is the transaction id. `guarded(round, near)` asks only the replica `near` for
-//   a promise, and `legacy(round)` behaves as release 0.9.0 does.
-// - A last argument `RIVAL.transaction` assigns a write or round to the second transaction.
-// - The flags allow further events: `crashes`, `copies` of records by repair, `earlyReads` of a
-//   committed stage before its release is stored, a `diskLoss` with a rebuild, a `lostWrite` of a
-//   stage in a restart, and `withdrawals` of the coordinator's own vote.
+// In a setup, `stages` try to commit, `writes` compete for the same key, and `rounds` are Paxos
+// rounds on the decision. The flags allow faults and other events. Only the order of the numbers
+// matters: 1 to 3 are ballots, and 10 to 90 are versions. `STAGE` has version 50. `RESENT` (the
+// same transaction again) and `RIVAL` (a second transaction) have version 60.
 
 import { expect, test } from 'vitest';
 import { explore } from './model.js';
@@ -118,11 +106,30 @@ const SETUPS: Record<string, Partial<Setup>> = {
     rounds: [legacy(guarded(abort(2), /* near */ 2)), abort(3)],
     withdrawals: true,
   },
-  'a lost write and a plain write': { writes: [plain(10)], lostWrite: true, copies: true },
-  'a lost write and a compare-and-set': { writes: [cas(90)], lostWrite: true, earlyReads: true },
-  'a lost write and a read of the decision': { rounds: [lookup(2), abort(3)], lostWrite: true },
-  'a lost write and a retry': { writes: [intent(70)], rounds: [commit(70, 2)], lostWrite: true },
-  'a lost write and a withdrawn vote': { lostWrite: true, withdrawals: true, crashes: true },
+  'a stage lost in a restart and a plain write': {
+    writes: [plain(10)],
+    lostWrite: true,
+    copies: true,
+  },
+  'a stage lost in a restart and a compare-and-set': {
+    writes: [cas(90)],
+    lostWrite: true,
+    earlyReads: true,
+  },
+  'a stage lost in a restart and a read of the decision': {
+    rounds: [lookup(2), abort(3)],
+    lostWrite: true,
+  },
+  'a stage lost in a restart and a retry': {
+    writes: [intent(70)],
+    rounds: [commit(70, 2)],
+    lostWrite: true,
+  },
+  'a stage lost in a restart and a withdrawn vote': {
+    lostWrite: true,
+    withdrawals: true,
+    crashes: true,
+  },
   'a withdrawn vote and a plain write': { writes: [plain(10)], withdrawals: true, crashes: true },
   'a withdrawn vote and a compare-and-set': {
     writes: [cas(90)],

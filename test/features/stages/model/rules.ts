@@ -66,7 +66,7 @@ export function read(state: State, replica: Replica): KeyRecord | undefined {
  * for a stage.
  */
 export function supersedes(state: State, replica: Replica, version: number): boolean {
-  const stage = planted(state, 'a stage supersedes older writes')
+  const stage = planted(state, 'an undecided stage shadows older writes')
     ? stageOn(state, replica)
     : undefined;
   return version <= (stage?.plan.version ?? replica.record.ballot);

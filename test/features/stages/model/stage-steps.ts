@@ -85,7 +85,10 @@ export function countOwnVote(state: State, { slot }: Replica, stage: Stage): Eve
   if (!hasSlot(stage.uncounted, slot)) return;
   stage.votes |= stage.uncounted;
   stage.uncounted = 0;
-  if (stage.ownVote === 'tentative' && !planted(state, 'a counted vote is withdrawn'))
+  if (
+    stage.ownVote === 'tentative' &&
+    !planted(state, 'the coordinator withdraws its vote after counting it')
+  )
     stage.ownVote = 'binding';
   return `counts its own vote for stage ${stage.plan.version}`;
 }
@@ -131,7 +134,7 @@ function holdsSynced({ slot }: Replica, stage: Stage): boolean {
 
 export function drop(state: State, replica: Replica, stage: Stage): Event {
   if (!holdsSynced(replica, stage)) return;
-  const named = planted(state, 'a drop names no version') ? state.stages : [stage];
+  const named = planted(state, 'dropping one stage also drops the other') ? state.stages : [stage];
   if (!named.some(({ phase }) => phase === 'dropped') && !isWithdrawn(stage, replica)) return;
   removeStage(stage, replica);
   return `drops stage ${stage.plan.version}`;

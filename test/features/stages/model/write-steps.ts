@@ -50,7 +50,8 @@ function store(state: State, replica: Replica, record: KeyRecord): void {
 
 function mayPrepare(state: State, plan: WritePlan): boolean {
   if (plan.kind !== 'intent') return plan.kind === 'compare-and-set';
-  if (!plan.isFallback || planted(state, 'a fallback needs no drop')) return true;
+  if (!plan.isFallback || planted(state, 'a fallback starts while its stage can commit'))
+    return true;
   return state.stages.some(
     (stage) => stage.plan.transaction === plan.transaction && stage.phase === 'dropped',
   );
