@@ -59,10 +59,22 @@ export function warnOfFailedJob<T>(queue: QueueKeys<T>, job: Job, thrown: unknow
  * One attempt at a job. A claim postpones the job's due time by the lease duration, so if the
  * worker dies, the job simply becomes due again.
  *
- * Four events *interrupt* the handler, by firing its `job.signal`: the job's time limit,
- * `kv.close`, the timeout of `worker.stop`, and the loss of the lease. After the first two, a
- * handler that does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt stores its
- * result without waiting for the handler.
+ * Four events *interrupt* the handler, by firing its `job.signal`. After two of them, a handler
+ * that does not return within `HANDLER_GRACE_MS` is *abandoned*: the attempt stores its result
+ * without waiting for the handler.
+ *
+ *   event                         lease renewals  a handler that keeps running is
+ *   the job's time limit          continue        abandoned
+ *   `kv.close`                    continue        abandoned
+ *   the timeout of `worker.stop`  stop            awaited
+ *   the loss of the lease         stop            awaited
+ *
+ * `run` then stores one of three results:
+ *
+ * - Success, if the handler returned without having been interrupted. The job is deleted.
+ * - A shutdown, if `close` or `stop` interrupted the handler and the job may run again. The job is
+ *   requeued, and this attempt does not count.
+ * - A failure, in all other cases. The job is requeued with a backoff, or becomes a dead letter.
  */
 export class JobAttempt<T> {
   readonly startedAtMs: number;
@@ -145,10 +157,9 @@ export class JobAttempt<T> {
     // A handler whose signal has fired may have returned in the middle of its work.
     if (errorText === undefined && !this.#wasInterrupted) return this.#finish();
     const reason: unknown = this.#controller.signal.reason;
-    // A shutdown is not the job's fault, so an interrupted job is requeued. But `retries: 0`
-    // promises that no job is completed twice. Such a job is requeued only if the handler threw
-    // after the deadline of `stop`, which shows that the work was not completed. A throw after
-    // `close` proves nothing, because all of the handler's requests fail then.
+    // `retries: 0` promises that no job is completed twice. Such a job may run again only if the
+    // handler threw after the deadline of `stop`, which shows that the work was not completed. A
+    // throw after `close` proves nothing, because all of the handler's requests fail then.
     const threwAfterStopDeadline = errorText !== undefined && reason === aborting.reason;
     const mayRunAgain = retries > 0 || threwAfterStopDeadline;
     const isShutdown = this.#wasInterrupted && (aborting.aborted || closingSignal.aborted);

@@ -9,6 +9,15 @@
 // - It is *delayed*: the time in its key is still far off.
 // - It is *postponed*: the time in its key has come, but a lease or a retry has moved its due time.
 // - The cache is *truncated*: it was full before the scan reached the job.
+//
+// For example, the time is 100, a job is due soon if it is due before 101, and the cache has room
+// for two jobs:
+//
+//   time in key  due at  the job is           the cache keeps
+//   90           130     postponed            its version and due time, in `#postponed`
+//   95, 96       95, 96  cached               the jobs, in `jobs`
+//   97           97      past the truncation  its key, in `#truncatedAt`
+//   500          500     delayed              the key for time 101, in `#unexploredFrom`
 
 import { MAX_SCAN_LIMIT } from '../../../core/limits.js';
 import { compareVersions, type Version } from '../../../core/records/version.js';

@@ -38,6 +38,18 @@ interface Range {
  * Nothing is stored or reserved: a range counts as busy if it has changed since the previous scan.
  * The range of a slow or dead worker therefore soon becomes free again, and a wrong guess only
  * costs failed claims.
+ *
+ * The worker repeats this cycle:
+ *
+ * 1. It scans the queue, and `#planRanges` fills `#freeRanges`.
+ * 2. `#startRange` moves a free range to `#range`.
+ * 3. `next` hands out the range's first job, and holds the others back until that claim has a
+ *    result (`#firstClaimJob`). After a win (`#hasWon`), it hands them out without waiting.
+ * 4. A lost claim cuts `#range` off at that job. When the range is used up, a worker that has won
+ *    nothing in it returns to step 2 if a free range is left. Otherwise it returns to step 1.
+ *
+ * If step 1 finds only busy ranges, the worker waits until `#idleUntilMs`, and scans again. If all
+ * ranges are still busy, it takes the second half of one.
  */
 export class JobRanges<T> {
   /** The job names of each range that looked free at the last scan, oldest range first. */
@@ -50,19 +62,13 @@ export class JobRanges<T> {
   #nextIndex = 0;
   /** Whether a claim in the current range has succeeded. */
   #hasWon = false;
-  /**
-   * The job of the range's first claim, while that claim is in flight. The range's other jobs wait
-   * for the result, because a failed claim gives the whole range up.
-   */
+  /** The job of the range's first claim, while that claim is in flight. */
   #firstClaimJob: string | undefined;
   /** When the job in `#firstClaimJob` was handed out. */
   #firstClaimAtMs = 0;
   /** Whether other workers appear to be competing for the backlog. */
   #sawConflict = false;
-  /**
-   * Set while all ranges appear to be busy. After this time, the worker steals the second half of a
-   * busy range.
-   */
+  /** Set while all ranges appear to be busy. */
   #idleUntilMs: number | undefined;
 
   constructor(

@@ -46,7 +46,19 @@ const NEVER_STEAL = Infinity;
 /** After a failed claim, the next job is chosen among this many. */
 const MAX_CHOICE_WIDTH = PAGE_JOBS;
 
-/** Selects jobs one at a time. The watch reports new jobs, and the claims of other workers. */
+/**
+ * Selects jobs one at a time. The watch reports new jobs, and the claims of other workers.
+ *
+ * Whether `refresh` scans depends on the state of the watch:
+ *
+ *   state       marked by                     `refresh` scans
+ *   starting    no `#trustedUntilMs`          whenever a full scan is allowed
+ *   trusted     `#trustedUntilMs` is ahead    once, and then only for jobs outside the cache
+ *   distrusted  `#trustedUntilMs` has passed  whenever a full scan is allowed
+ *
+ * `#onResolved` makes the watch trusted. A `reset`, an error or a deliberate stop puts it back to
+ * the first state. After a deliberate stop, `#gap` also forces one scan as soon as it runs again.
+ */
 export class JobWatch<T> {
   /** The next job is chosen at random among this many of the oldest due jobs. */
   #choiceWidth = 1;

@@ -208,7 +208,20 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   }
 }
 
-/** Calls that are executed together. The shared requests use the latest of the calls' deadlines. */
+/**
+ * Calls that are executed together. The shared requests use the latest of the calls' deadlines.
+ *
+ * `run` waits for the connection's earlier writes of the keys, takes a commit permit if it needs
+ * one, and then calls the strategy. The group is in one of two phases:
+ *
+ * - It is *reading* while `#writers` is undefined. Its requests serve all calls, so an error
+ *   affects all of them. The group may also split up, so that each call retries alone.
+ * - It is *writing* from `writeUnlessAbandoned` on. The request serves only `#writers`, so only
+ *   they are affected by an error. `recordConflict` returns the group to reading.
+ *
+ * In both phases, the group stops once all calls that its request serves have ended. Calls that are
+ * unfinished when `run` ends stay in their queues for the next group.
+ */
 export class CallGroup<T = unknown, R = unknown> {
   readonly retry: RetryContext;
   readonly first: QueuedCall<T, R>;

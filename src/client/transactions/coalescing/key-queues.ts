@@ -90,6 +90,14 @@ export function runExclusively<R>(
  * For example, if the queue of `x` holds the calls A, B, C and that of `y` holds D, C, then A and B
  * run as one group if their strategy allows it. C does not join them, because D is ahead of it in
  * `y`.
+ *
+ * Groups start only in `#beginGroups`, at the end of an event loop turn. Whatever may let a call
+ * run (an arrival, or the end of a call, a group or a suspension) adds its queues to
+ * `#queuesToCheck`.
+ *
+ * The order has one exception. A transaction whose callback is slow is *suspended*. That call, and
+ * the calls that conflict with it directly or indirectly, are *blocked*: they keep their places,
+ * but new groups skip them.
  */
 class KeyQueues {
   readonly #queues = new Map<string, Queue>();

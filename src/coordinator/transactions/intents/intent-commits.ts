@@ -78,6 +78,11 @@ type IntentResult =
  * A Paxos round has two phases, prepare and accept. A round that is given a `firstBallot` tries
  * that ballot without a prepare, which saves a round trip. Each such use says why it is safe.
  *
+ * Steps 2 and 3 can overlap, which saves another round trip. Say that of three replicas, only the
+ * coordinator n1 has accepted the commit decision so far. The decision is then *almost chosen*. n1
+ * already sends the values to n2 and n3, and each stores them only if it has accepted the decision
+ * too. Together with n1 that is a majority, so only committed values are ever stored.
+ *
  * `request.outcome` is what an error would tell the client: 'none' while the request has certainly
  * had no effect, and 'unknown' once it may have.
  */
@@ -174,8 +179,7 @@ export class IntentCommits {
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
     // From here on the commit may take effect, so the client will mark no retry as fresh.
     request.outcome = 'unknown';
-    // Step 3 may start when the decision is *almost chosen*: one accept short of a majority. If
-    // step 3 does start early, this resolves to whether it succeeded.
+    // Set if step 3 starts while the decision is almost chosen. Resolves to whether it succeeded.
     let earlyResolution: Promise<boolean> | undefined;
     const resolveEarly = (decision: AlmostChosen): void => {
       earlyResolution ??= this.#resolveEarly(decision, proposed, intentRecords, request);
@@ -205,10 +209,8 @@ export class IntentCommits {
   }
 
   /**
-   * Starts step 3 while step 2 still lacks one accept. A replica then stores the values only if it
-   * has accepted the decision, which supplies the missing accept (core/paxos/accept-guard.ts). This
-   * works only if all keys have the same replicas as the decision. If they do not, returns
-   * undefined. Otherwise resolves to whether all keys have their values.
+   * Starts step 3 while the decision is almost chosen, and resolves to whether all keys have their
+   * values. Returns undefined, and starts nothing, unless all keys have the decision's replicas.
    */
   #resolveEarly(
     decision: AlmostChosen,

@@ -69,10 +69,15 @@ interface BuiltStage {
  * 1. The coordinator builds each key's new record from the record on its own replica.
  * 2. It sends the new records to all replicas, as one stage. A replica that has nothing newer votes
  *    by storing the stage, which locks the keys.
- * 3. If all replicas vote, the transaction has committed. If a majority refuses, the caller uses
- *    intents instead. Otherwise, a Paxos round decides.
+ * 3. The votes give a verdict, which determines the decision (see the table).
  * 4. The coordinator sends the decision, which releases the stages. The client does not wait for
  *    this step.
+ *
+ *   verdict    meaning                    decision
+ *   unanimous  all replicas have voted    commit, without a Paxos round
+ *   majority   a majority has voted       a Paxos round proposes to commit
+ *   undecided  a majority may have voted  a Paxos round commits if so, and otherwise aborts
+ *   refused    no majority can vote       none: the stage is dropped, and the caller uses intents
  */
 export class StagedCommits {
   readonly #writerIds: WriterIds;
