@@ -24,8 +24,9 @@ import type { View } from './view.js';
 /** A result is reported with the index of its item in a batch. A single request has only one. */
 const ONLY_ITEM = 0;
 
-// The option names that each method accepts. Names after the array are not in the public type:
-// `lockAge` is internal to locks, and `cas` checks `consistency` itself.
+// The option names that each method accepts. `listOptions<T>()(names, ...extra)` compiles only if
+// `names` lists exactly the fields of `T`. The `extra` names are accepted although `T` lacks them:
+// the SDK's locks pass `lockAge`, and `casKey` has its own error for a wrong `consistency`.
 const WRITE = [...REQUEST, 'receipt', 'version'] as const;
 export const DEADLINE_OPTIONS = listOptions<
   TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
@@ -53,7 +54,7 @@ export function getKey<V, R>(
   try {
     checkOptions(view.connection, method, GET_OPTIONS, options);
     const plan = view.buildPlan(view.profile.read, options);
-    const rejection = rejectIfFull(view.connection, 'get', plan);
+    const rejection = rejectIfFull(view.connection, /* trace span */ 'get', plan);
     if (rejection !== undefined) return rejection;
     new ClientGet(view.connection, view.prepareKey(key), plan, reader, result, ONLY_ITEM).submit();
   } catch (error) {
@@ -72,7 +73,7 @@ export function putKey<V>(
   try {
     checkOptions(view.connection, 'put', PUT_OPTIONS, options);
     const plan = view.buildPlan(view.profile.write, options);
-    const rejection = rejectIfFull(view.connection, 'put', plan);
+    const rejection = rejectIfFull(view.connection, /* trace span */ 'put', plan);
     if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
     new ClientWrite(view.connection, bytes, view.encode(value), plan, result, ONLY_ITEM).submit();
@@ -89,7 +90,8 @@ export function deleteKey<V>(view: View<V>, key: Key, options?: WriteOptions): P
     // A delete takes no `ttlMs` or `expiresAtMs`.
     checkNoLifetime(plan);
     checkOptions(view.connection, 'delete', DELETE_OPTIONS, options);
-    const rejection = rejectIfFull(view.connection, 'put', plan);
+    // Deletes and compare-and-sets share the span name of puts.
+    const rejection = rejectIfFull(view.connection, /* trace span */ 'put', plan);
     if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
     new ClientWrite(
@@ -121,8 +123,9 @@ export function casKey<V>(
     if (plan.level !== 'LINEARIZABLE') {
       throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
     }
+    // Without a next value, the compare-and-set deletes the key.
     if (next === undefined) checkNoLifetime(plan);
-    const rejection = rejectIfFull(view.connection, 'put', plan);
+    const rejection = rejectIfFull(view.connection, /* trace span */ 'put', plan);
     if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
     const value = next === undefined ? undefined : view.encode(next);

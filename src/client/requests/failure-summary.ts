@@ -128,8 +128,10 @@ export function formatFailureMessage(
 }
 
 /**
- * Overrides the default advice where it would mislead: not every level can be lowered, and a
- * LINEARIZABLE write that is repeated may take effect twice.
+ * Returns advice that replaces the error code's default advice, or `{}` to keep the default. The
+ * default for NO_QUORUM suggests a lower consistency level, which ONE and LINEARIZABLE requests
+ * cannot use. And a plain retry of a LINEARIZABLE write whose outcome is unknown may apply it
+ * twice.
  */
 export function overrideAdvice(
   code: ErrorCode,

@@ -4,6 +4,12 @@
 // - `stage` asks the replica to vote for a stage, by storing it.
 // - `release` replaces the stage with the decision and, after a commit, with the new records.
 // - `drop` deletes a stage without storing a decision, if the vote has failed or was withdrawn.
+//
+// Votes must be coordinated with rebuilds. Say that n1 votes and loses its disk, while the `stage`
+// call to n2 is still in transit. n1 rebuilds from n2, and finds no stage there. If n2 voted now,
+// the coordinator would count two votes, of which only one exists. So each `stage` call has a
+// `guard`, which shows when it was sent. When a rebuild from n2 starts, n2's `Guards` expires all
+// calls sent so far, and the rebuild waits until n2's earlier votes are on disk.
 
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isProposalUnchanged } from '../../core/paxos/accept-guard.js';
@@ -78,7 +84,7 @@ export class StageGroup {
       : undefined;
     this.#steps.push({ call, slot, position: this.records.length, candidate, refusal: undefined });
     const stage = asksForVote ? candidate : known.stages.find(call);
-    // If the stage survives this release, the replica must not wait for another.
+    // A release is not retried, so if this one fails, the replica must recover the stage itself.
     if (stage !== undefined && call.source === 'release') stage.expectsNoRelease = true;
     return stage?.writes ?? NO_KEYS;
   }
@@ -101,14 +107,15 @@ export class StageGroup {
     const { known, mayStage, promises } = this.deps;
     const votes =
       mayStage() &&
-      // The commit must not fall into a backup snapshot that is already closed.
+      // A backup must include every commit up to its snapshot time. Snapshots up to `closedUpToMs`
+      // wait for no new stages, so they would miss this commit.
       readWallMs(stage.record, VERSION_OFFSET) > known.stages.closedUpToMs &&
       this.hasSeenNoRound(stage) &&
       stage.writes.every((write) => this.mayLock(write, call)) &&
       this.reserveSpace(stage);
     if (!votes) return NO_VOTE;
     assertMayVote(stage, this.records, promises);
-    // If another replica starts to rebuild from this one, it must wait until this vote is on disk.
+    // Makes a rebuild from this replica wait for the sync, so that it finds this stage.
     this.guards.isAnyUnsynced = true;
     known.stages.add(stage);
     this.#added.push(stage);
@@ -123,6 +130,8 @@ export class StageGroup {
   hasSeenNoRound(stage: Stage): boolean {
     const { known, promises, horizons } = this.deps;
     const { winner, stored } = this.records.stateOf(stage);
+    // `promises` holds Paxos promises. `promised` is unrelated: it is the highest tombstone GC
+    // horizon that may take effect. Above it, GC cannot have dropped a decision.
     const { promised } = horizons.of(partitionOf(stage.keyHash));
     return (
       (winner ?? stored) === undefined &&
@@ -148,9 +157,8 @@ export class StageGroup {
   }
 
   /**
-   * Whether the replica serves the key, its record is not corrupt, and the call is recent enough.
-   * The call's `guard` tells its age. A call that was sent before another replica began to rebuild
-   * from this one has expired, because that replica may have lost its vote for the stage.
+   * Whether the replica serves the key, its record is not corrupt, and the call was sent after the
+   * latest rebuild from this replica began (see the top of this file).
    */
   #mayAnswerFor({ key, keyHash }: StagedKey, { guard, placementVersion }: ApplyCall): boolean {
     const { known, checkPlacement } = this.deps;
@@ -200,8 +208,10 @@ export class StageGroup {
   /**
    * Stores the decision and, after a commit, the stage's records, and removes the stage.
    *
-   * Rounds need the stage as evidence of the vote only until the replica has the decision. A stored
-   * record with a higher ballot serves as well, because it can only repeat the decision.
+   * A Paxos round that finds no decision infers it from the stages, so the stage may go only once
+   * this replica has the decision. If the decision's key already has a record with a higher ballot,
+   * that record stays. It holds the same decision, because Paxos lets later ballots propose only
+   * the chosen value.
    */
   #release(call: ApplyCall): ReplicaFailure | undefined {
     const { stages, corrupt } = this.deps.known;
@@ -246,8 +256,9 @@ export class StageGroup {
   }
 
   /**
-   * Responds once the batch is on disk. New stages are marked as stored first, so that reads wait
-   * for them before any vote is sent.
+   * Responds once the batch is on disk. A vote may commit the transaction, and later reads must not
+   * miss that commit. Reads wait only for stages that are marked as stored, so the marking precedes
+   * the responses.
    */
   respond(): void {
     for (const stage of this.#added) if (!stage.isBeingRemoved) stage.markStored();

@@ -52,8 +52,9 @@ export function assertReleased(stage: Stage, group: RecordGroup, horizons: Horiz
  * A committed stage is released, and never *dropped*, which means deleted without storing a
  * decision (premise 1).
  *
- * There is one legitimate exception: the survivor of a rescue may commit a stage that the other
- * replicas had refused. So this is checked only if the thorough assertions are turned on.
+ * There is one legitimate exception. The survivor of a rescue decides alone, so it may commit a
+ * stage that the other replicas had refused, and that the coordinator therefore drops. So this is
+ * checked only if the thorough assertions are turned on.
  */
 export function assertMayDropStage(stage: Stage): void {
   if (isThorough()) invariant(!stage.isCommitted, 'a committed stage would be dropped');

@@ -90,7 +90,8 @@ export class StageTable {
 
   /**
    * Whether a stage with a key in the partition has a transaction id at or below `horizon`.
-   * Tombstone GC must then wait, because it could drop that transaction's decision.
+   * Tombstone GC must then wait, because it could drop that transaction's decision. A recovery that
+   * found no decision might abort a transaction that has committed.
    */
   hasAnyUpTo(partition: number, horizon: Uint8Array): boolean {
     return this.list().some(
@@ -111,7 +112,8 @@ export class StageTable {
 
   /**
    * For a snapshot: refuses new stages with versions up to `snapshotMs`, and waits for the release
-   * of such stages that exist. No batch may be in flight.
+   * of such stages that exist. No batch may be in flight, because the wait covers only stages on
+   * disk, and would miss one that the batch adds.
    */
   closeUpTo(snapshotMs: number): Promise<ReplicaFailure | undefined> {
     this.closedUpToMs = Math.max(this.closedUpToMs, snapshotMs);

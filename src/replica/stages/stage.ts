@@ -43,8 +43,9 @@ export class StagedKey implements StagedWrite, ApplyCall, Chained<StagedKey> {
   readonly horizon: Uint8Array;
   readonly record: Uint8Array;
   /**
-   * Whether the group commit that releases the stage may have stored a newer record for the key. A
-   * read cannot just return `record` then, and must consult the store as well.
+   * Set if the group commit that removes the stage does not write `record` for this key. For
+   * example, a newer write of the key may follow the release in the same batch. A read that has
+   * waited for the stage must then also read the store, and return the newer of the two records.
    */
   isSuperseded = false;
   /** The link of the hash chain in `StageTable`. */
@@ -95,8 +96,15 @@ type DiskState = 'adding' | 'canceled' | 'stored' | 'removing';
 type Wait = Promise<ReplicaFailure | undefined>;
 
 /**
- * A stage on this replica. It has two independent states, {@link VoteState} and {@link DiskState}.
- * Calls that need one of its keys wait in {@link whenReleased} or {@link whenDecided}.
+ * A stage on this replica. It has two independent states: {@link VoteState} is what the replica
+ * knows about the outcome, and {@link DiskState} is where the stage is stored. Calls that need one
+ * of its keys wait:
+ *
+ * - Reads need only the outcome, so {@link whenDecided} ends when the vote state settles.
+ * - Writes need the keys unlocked, so {@link whenReleased} ends when the stage has left the disk.
+ *
+ * If a recovery fails, `wake(failure)` refuses the calls that are waiting now. The stage stays, so
+ * later calls wait again. `endWaits` is final, and also answers all later calls.
  */
 export class Stage implements Chained<Stage> {
   readonly coordinatorId: string;
@@ -104,8 +112,9 @@ export class Stage implements Chained<Stage> {
   /** How long the stage has been waiting for its release, as counted by `StageWatchdog`. */
   ageMs = 0;
   /**
-   * Set once a release has arrived, or the store was reopened. If the stage still exists then, the
-   * release has failed or may have been missed. The stage is recovered without waiting for another.
+   * A hint for `StageWatchdog`, which affects neither state. It is set once a release has arrived,
+   * or the store was reopened. If the stage still exists then, the release has failed or may have
+   * been missed. Releases are not retried, so the watchdog recovers the stage early.
    */
   expectsNoRelease = false;
   /** The link of the hash chain in `StageTable`. */
@@ -160,8 +169,11 @@ export class Stage implements Chained<Stage> {
   }
 
   /**
-   * Whether this stage will never turn into records, so that reads can ignore it. After a
-   * withdrawal, the other replicas may still commit the transaction.
+   * Whether this stage will never turn into records, so that reads can ignore it.
+   *
+   * After a withdrawal, the other replicas may still commit the transaction. But a withdrawn vote
+   * is never counted, so that takes a majority of votes without this replica. Every read of a
+   * majority then reaches one of those voters, which delays the read or has the new records.
    */
   get isVoid(): boolean {
     return this.#vote === 'aborted' || this.#vote === 'withdrawn';

@@ -9,9 +9,10 @@
 // - `more`: how many calls with the next ids get the same response.
 // - `mayGoBack`: the reader accepts that a later read returns an older value.
 //
-// Each `put...` helper writes one field at an offset and returns the next offset. Each `...Size`
-// helper returns a field's encoded size. As in proto3, zero and empty values are omitted, except by
-// `putElement` and `elementSize`.
+// The helpers come from protobuf-fields.ts. `putBytes` and `putNumber` write one field at an
+// offset, and return the next offset. As in proto3, they omit a zero or empty value. `putElement`
+// writes an element of a repeated field, even an empty one. Each `...Size` helper returns the size
+// that the matching `put...` writes.
 
 import { Buffer } from 'node:buffer';
 import { NO_BYTES } from '../../core/bytes.js';

@@ -55,8 +55,9 @@ test.each([true, false])(
   },
 );
 
+// Each row names the call of the compaction that fails. With `no`, nothing fails.
 test.each(['no', 'cas', 'delete'] as const)(
-  'a read compacts idle keys of a counter, and counts each once if %s call fails',
+  'a read compacts idle keys of a counter, and counts each key once (failing call: %s)',
   async (failing) => {
     const kv = shared.kv.namespace(`${failing}/`);
     const counter = kv.mergingCounter('c');

@@ -144,12 +144,16 @@ test('a worker does not read far ahead in a backlog, and does not reread jobs th
     };
     counted.queue('q').work(handler, { backoffMs: 3_600_000 });
     await sim.until(() => runs === 3);
-    // After 3 of the 24 jobs, the worker has not read the whole backlog.
+    // After 3 of the 24 jobs, the worker has not read the whole backlog. The bound is loose,
+    // because the worker prefetches 2 MiB (6 jobs) at a time, and its watch reads each changed job
+    // again.
     expect(bytes / jobBytes).toBeLessThan(20);
     // Enough for all 24 jobs, at 1.1 s each.
     await sim.sleep(35_000);
     expect(runs).toBe(24);
     // Each job is read three times: by a scan, and by the watch when it is claimed and requeued.
+    // The extra half is slack. A fourth read of each job, while it waits for its retry, would
+    // exceed it.
     expect(bytes / jobBytes).toBeLessThan(3.5 * 24);
   }));
 

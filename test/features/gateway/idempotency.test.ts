@@ -105,6 +105,8 @@ test('a late repeat does not undo a later write, and the result has the stored v
 });
 
 test('a write without a condition ignores its Idempotency-Key, and stores no marker', async () => {
+  // A write with a marker is LINEARIZABLE and limited to less than 1 MiB. So this request, with
+  // 1 MiB at ALL, can succeed only as a plain write.
   const body = 'v'.repeat(2 ** 20);
   expect((await send(0, 'plain', 'PUT /v1/keys/plain?consistency=ALL', { body })).status).toBe(200);
   expect(await kv.get('idempotency/anonymous/plain')).toBeUndefined();
@@ -115,19 +117,23 @@ test.each([
   ['done', '', ''],
   ['delayed', '&backoff=1h', '&error=x'],
   ['dead', '&retries=0', '&error=x'],
-])('a repeat reports that a job is %s, instead of a stale receipt', async (state, terms, error) => {
-  await kv.queue(state).add(1, { id: 'a' });
-  const { receipt } = (await gateways[0].call(`POST /v1/jobs/${state}?wait=60s${terms}`)).json;
-  const line = `DELETE /v1/jobs/${state}?receipt=${receipt as string}${error}`;
-  for (const via of [0, 1]) expect((await send(via, state, line)).json).toEqual({ state });
-  // With a new Idempotency-Key the request is no repeat, and its receipt is stale.
-  expect((await send(0, `${state}-again`, line)).status).toBe(409);
-  expect(await kv.queue(state).stats()).toMatchObject({
-    running: 0,
-    delayed: Number(state === 'delayed'),
-    dead: Number(state === 'dead'),
-  });
-});
+])(
+  'a repeated DELETE of a job reports it as %s again, and not a 409',
+  async (state, terms, error) => {
+    await kv.queue(state).add(1, { id: 'a' });
+    // The POST claims the job, and returns a receipt that is valid for one DELETE.
+    const { receipt } = (await gateways[0].call(`POST /v1/jobs/${state}?wait=60s${terms}`)).json;
+    const line = `DELETE /v1/jobs/${state}?receipt=${receipt as string}${error}`;
+    for (const via of [0, 1]) expect((await send(via, state, line)).json).toEqual({ state });
+    // With a new Idempotency-Key the request is no repeat, and its receipt is stale.
+    expect((await send(0, `${state}-again`, line)).status).toBe(409);
+    expect(await kv.queue(state).stats()).toMatchObject({
+      running: 0,
+      delayed: Number(state === 'delayed'),
+      dead: Number(state === 'dead'),
+    });
+  },
+);
 
 const createTaken = (via: number) =>
   send(via, 'taken', 'PUT /v1/keys/taken', { headers: { 'if-none-match': '*' } });

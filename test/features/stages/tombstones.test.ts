@@ -3,6 +3,9 @@
 // pass a stage. And no replica may vote for a transaction whose id is below its horizon, because GC
 // may have dropped a decision to abort it.
 //
+// A new horizon takes effect only once all replicas agree to it. On request, a replica records
+// the horizon as *promised*. But it refuses to agree while it has a stage up to that horizon.
+//
 // - `withSimCluster(3)` simulates n1, n2 and n3 in virtual time.
 // - `setUpUpdate` stores `old` in the keys `a` and `b`. It returns an uncommitted transaction that
 //   checks that `a` is `old`, and sets both keys to `new`.
@@ -79,35 +82,34 @@ async function leaveTombstone(sim: SimCluster, key: string): Promise<Uint8Array>
   return Buffer.from(otherKeyInPartitionOf(key));
 }
 
-testSafeguard(
-  'a stage stores its values even if tombstone GC has since promised a higher horizon',
-  {
-    play: () =>
-      withSimCluster(3, QUICK_GC, async (sim) => {
-        const update = await setUpUpdate(sim);
-        giveUpOnStages();
-        const resume = await commitUnreleased(sim, update);
-        expect(await outcomeOf(sim, 'n1', update)).toBe('applied');
-        // The query has stored the decision. After many runs of GC, n2 has promised a horizon above
-        // the stage. A promise is only the first step of agreeing on a horizon.
-        await sim.sleep(6_000);
-        const { promised } = sim
-          .node('n2')
-          .replica.horizons.of(partitionOf(hashKey(update.firstKey, /* keyGroups */ false)));
-        expect(horizonVersion(promised).wallMs).toBeGreaterThan(update.id.wallMs);
-        resume();
-        // After the release, a second transaction checks that both new values are there.
-        await sim.sleep(1_000);
-        return commit(sim, 'n1', transactionOf(sim, { a: 'later' }, { a: 'new', b: 'new' }));
-      }),
-    expected: 'applied',
-    defect: 'a horizon passes a stage',
-    plant: letHorizonsPassStages,
-    resultWithDefect: 'none',
-  },
-);
+testSafeguard('a stage stores its values even if its replica has since promised a higher horizon', {
+  play: () =>
+    withSimCluster(3, QUICK_GC, async (sim) => {
+      const update = await setUpUpdate(sim);
+      giveUpOnStages();
+      const resume = await commitUnreleased(sim, update);
+      expect(await outcomeOf(sim, 'n1', update)).toBe('applied');
+      // The query has stored the decision, a tombstone that GC wants to drop. After many runs of
+      // GC, n2 has promised a horizon above the stage, but the stage keeps it from taking effect.
+      await sim.sleep(6_000);
+      const { promised } = sim
+        .node('n2')
+        .replica.horizons.of(partitionOf(hashKey(update.firstKey, /* keyGroups */ false)));
+      expect(horizonVersion(promised).wallMs).toBeGreaterThan(update.id.wallMs);
+      resume();
+      // After the release, a second transaction checks that both new values are there.
+      await sim.sleep(1_000);
+      return commit(sim, 'n1', transactionOf(sim, { a: 'later' }, { a: 'new', b: 'new' }));
+    }),
+  expected: 'applied',
+  defect: 'a horizon passes a stage',
+  plant: letHorizonsPassStages,
+  // The horizon takes effect, so the replicas refuse the stage's records, and the second
+  // transaction fails.
+  resultWithDefect: 'none',
+});
 
-testSafeguard('GC keeps the decision of a commit with two of three votes until its release', {
+testSafeguard('GC keeps the decision of a commit with two of three votes while stages remain', {
   play: () =>
     withSimCluster(3, QUICK_GC, async (sim) => {
       const update = await setUpUpdate(sim);

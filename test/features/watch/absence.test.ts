@@ -9,8 +9,13 @@ import { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
 import type { HistoryEntry } from '../../sim/clients/history.js';
 
-// A Paxos round that finds no record for its key stores a tombstone at the horizon. That tombstone
-// only records that the key is absent, so watches must not report it as a delete.
+// A Paxos round stores a tombstone if its key is absent. The tombstone says when the key last
+// changed. If the round found no record at all, that time is the horizon, or version 0. Such a
+// tombstone only records that the key is absent, so watches must not report it as a delete. Any
+// other time is that of a real delete, whose tombstone the round found and stored again.
+//
+// The first test checks the replica's change buffer, which feeds watches. The other tests check
+// that the simulation's checker of watches makes the same distinction.
 
 const HORIZON_MS = 50;
 const at = (wallMs: number) => ({ ...ZERO_VERSION, wallMs });
@@ -18,12 +23,12 @@ const at = (wallMs: number) => ({ ...ZERO_VERSION, wallMs });
 // Each row has a name, the time of the key's last change according to the tombstone, and how many
 // entries the change buffer must get.
 test.each([
-  ['not a change if it dates from the horizon', HORIZON_MS, 0],
-  ['not a change if it dates from version 0', 0, 0],
-  ['a change if it repeats a delete above the horizon', HORIZON_MS + 1, 1],
+  ['not a change if the key last changed exactly at the horizon', HORIZON_MS, 0],
+  ['not a change if the key last changed at version 0', 0, 0],
+  ['a change if the key was deleted above the horizon', HORIZON_MS + 1, 1],
   // This replica may have missed both value and delete, while another replica delivered the value
   // to a watch.
-  ['a change if it repeats a delete below the horizon', HORIZON_MS - 1, 1],
+  ['a change if the key was deleted below the horizon', HORIZON_MS - 1, 1],
 ])("on a replica without the key, a round's tombstone is %s", (_, changedMs, bufferEntries) => {
   const buffer = new ChangeBuffer({ clock: systemClock, random: systemRandom });
   buffer.start({
@@ -50,8 +55,12 @@ test.each([
 });
 
 // The simulation's check `watch-resolved` requires that a watch has delivered what a get saw before
-// the watch's resolved timestamp. Here the get returns at time 1, and the watch is resolved at 2.
-describe('after a get has returned a tombstone, the check `watch-resolved`', () => {
+// the watch's resolved timestamp.
+//
+// There are two unrelated time scales. On that of the test's history, the get returns at 1, and the
+// watch is resolved at 2. Versions and expiry use the nodes' clocks: the watch has delivered a
+// change from 10, and the get has seen a tombstone from `HORIZON_MS`.
+describe('after a get has returned a tombstone, the simulation check `watch-resolved`', () => {
   const old = { key: 'k', version: formatVersion(at(10)) };
   const read = { key: 'k', version: formatVersion(at(HORIZON_MS)) };
   const get: HistoryEntry = {

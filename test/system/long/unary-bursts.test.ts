@@ -94,8 +94,10 @@ describe.each([
       expect(peakMibOf(node)).toBeLessThan(2 * BUDGET_MIB);
     });
 
-    test('puts succeed while long polls use up all the capacity that a node allows them', async () => {
+    test('puts succeed on connections that have each started 150 long polls', async () => {
       const node = await startNode(security);
+      // The node limits the concurrent streams of each connection, and a long poll occupies one for
+      // 30 s. The polls must not leave the puts without a stream.
       expect(await load(node, /* connections */ 20, /* polls */ 150, /* puts */ 50)).toEqual({
         'Put OK': 1_000,
       });

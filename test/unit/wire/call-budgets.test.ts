@@ -156,7 +156,7 @@ test('when buffers are full, channels that make no progress are evicted, and a s
   expect(server.budgets().bufferBytes).toBeLessThanOrEqual(80 * VALUE_BYTES);
 });
 
-test('reads of unknown size start at once, and those whose responses do not fit are repeated', async () => {
+test('reads of unknown size start at once, and the node repeats those whose responses do not fit', async () => {
   const { server, coordinator, open, isBudgetEmpty } = await startNode(NO_SIZES);
   coordinator.hold = true;
   const channel = open();
@@ -164,6 +164,8 @@ test('reads of unknown size start at once, and those whose responses do not fit 
   await until(() => coordinator.held.length === 50);
   coordinator.hold = false;
   coordinator.release();
+  // The node keeps responses until they reach four times the connection's limit, which is 8 values.
+  // It discards the other responses, and runs those reads again when there is room.
   expect(server.budgets().bufferBytes).toBeLessThan(10 * VALUE_BYTES);
   await until(() => answered(channel) === 50);
   expect(channel.answers.every(({ record }) => record.length === RECORD.length)).toBe(true);
@@ -185,7 +187,7 @@ test('unary calls whose responses are not read delay only their own connection',
   await until(isBudgetEmpty);
 });
 
-test('a watch that has waited long for its page gets a new timeout if it is repeated', async () => {
+test('a watch that has waited long for its page gets a new timeout if the node reads the page again', async () => {
   const { server, coordinator, open } = await startNode(NO_SIZES);
   const page = {
     kind: 'page' as const,
@@ -242,8 +244,11 @@ test('a burst of large unary requests beyond the buffers is read one after anoth
   const client = openUnaryClient(endpoint, { timeoutMs: 60_000 });
   onTestFinished(() => client.close());
   const puts = idsTo(75).map(() => client.put(text('large'), Buffer.alloc(2 * VALUE_BYTES)));
-  // At most two of the 75 requests proceed without waiting.
+  // The node receives two of the 75 requests, and the other 73 wait unread. Each put is as large as
+  // the connection's limit for running calls, so only one of the two reaches the coordinator.
   await until(() => server.budgets().memoryWaits >= 73 && coordinator.held.length === 1);
+  // In units of `VALUE_BYTES`, the two requests take 4, and the first 64 KiB of all requests, which
+  // HTTP/2 lets a client send unasked, take 10. Receiving everything would take 150.
   expect(server.budgets().bufferBytes).toBeLessThan(20 * VALUE_BYTES);
   coordinator.hold = false;
   coordinator.release();
@@ -259,7 +264,8 @@ test('large unary requests that end while they wait leave nothing behind', async
     call.write(bytes);
     return call;
   };
-  // Three unfinished uploads take all the room for large requests, so that the later ones wait.
+  // The node reserves memory for a whole request when it begins to receive it. Three unfinished
+  // uploads thus exceed `connectionBytes`, so that the later ones wait.
   const ahead = idsTo(3).map(() => begin(UNARY_PUT.subarray(0, 100)));
   const abandoned = idsTo(2).map(() => begin(UNARY_PUT.subarray(0, 30_000)));
   await until(() => server.budgets().memoryWaits === 2);
@@ -274,7 +280,9 @@ test('large unary requests that end while they wait leave nothing behind', async
 test('a connection with too many large unary requests is refused, while other connections are served', async () => {
   const { openHttp2, isBudgetEmpty } = await startNode();
   const slow = openHttp2();
-  // Each request counts with its 64 KiB window, and 160 exceed a quarter of the buffers.
+  // The node counts 64 KiB for each large request, which HTTP/2 lets a client send unasked. One
+  // connection may take a quarter of `bufferBytes` in this way, or 10 MB, and 160 requests exceed
+  // that.
   const calls = idsTo(160).map(() => slow.call(KV_SERVICE.put.path));
   for (const call of calls) call.write(UNARY_PUT.subarray(0, 100));
   expect(await Promise.race(calls.map(statusOf))).toBe(status.RESOURCE_EXHAUSTED);

@@ -4,6 +4,13 @@
 //
 // A part's *cursor* holds its partitions, and its position in the change buffer of each replica
 // that could continue it.
+//
+// A part's `mode` determines its source. Each page says in which mode the part continues:
+//
+//   mode      source        when
+//   starting  own call      at first, after a split, and while it scans the keys or seeks a feeder
+//   grouped   subscription  it has caught up, and shares a long poll with other watches
+//   alone     own call      it has many changes or a slow consumer, or its feeder shares no polls
 
 import { Cancellation } from '../../../core/cancellation.js';
 import {
@@ -176,6 +183,8 @@ export class WatchFeed {
     }
     // The chosen feeder stores only `step.partitions`. Those become one part, and the rest another.
     if (step.kind === 'split') {
+      // `failures` lists the nodes that have just failed this part. Both new parts inherit it, so
+      // that they prefer other nodes.
       const { partitions, feeder, failures } = step;
       this.#parts.delete(source);
       this.#requestPage({ ...this.#narrowPart(part, partitions), feeder, failures });
@@ -214,8 +223,9 @@ export class WatchFeed {
       .getFeederState(feeder)
       .subscribe(this.plan, part, (reason) => {
         // `reason` is 'changed' if there are changes to deliver. Otherwise the poll has only
-        // advanced. One wakeup is enough for that, because `#collectProgress` advances all parts.
-        // So only the first part reports it.
+        // advanced, and only the first part reports that, because each page advances all idle parts
+        // (`#collectProgress`). The first part gets a page regularly, whatever its source, because
+        // a node answers every poll within `POLL_WAIT_MS` even if nothing has changed.
         if (reason === 'changed' || this.#isFirstPart(source)) this.#markReady(source as Source);
       });
     // There is no subscription if the part has no position on this feeder.

@@ -8,6 +8,7 @@ import type { StreamEvent } from '../../api/types/streams.js';
 export class EventCodec<E> {
   constructor(
     private readonly schema: StandardSchema<E> | undefined,
+    /** Whether to throw for an event of which JSON would lose a part, such as a Set's items. */
     private readonly strict: boolean,
   ) {}
 

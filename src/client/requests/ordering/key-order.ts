@@ -278,8 +278,9 @@ class CallList implements Chained<CallList> {
     if (waiting !== undefined) {
       waiting.delete(entry);
       const nowMs = clock.nowMs();
-      // Feed the queue's overload detection, which counts the writes that end before their
-      // deadline.
+      // The queue detects overload by comparing arrivals with the writes that were served in time.
+      // A write was served if it was sent, or was skipped and has succeeded (`written`). A write
+      // that failed while still in the queue does not count.
       if (wasRunning || written !== undefined) waiting.countEnd(nowMs < entry.deadlineMs, nowMs);
       if (!this.#isStarting) this.#startWaiting(waiting, entry, nowMs);
     }
@@ -300,9 +301,11 @@ class CallList implements Chained<CallList> {
 
   /**
    * Notifies the follower at `entry` early if all unfinished writes before it are waiting for
-   * unreachable replicas, or if `force` is set. A get at ONE or a zone-local level calls this,
-   * because it needs fewer replicas and should not fail with those writes. It sets `force` just
-   * before its deadline.
+   * unreachable replicas, or if `force` is set. Only the follower passes these writes. Unlike
+   * skipped `linear` writes, they are unaffected, and continue as before.
+   *
+   * A get at ONE or a zone-local level calls this, because it needs fewer replicas and should not
+   * fail with those writes. It sets `force` just before its deadline.
    */
   skipWritesWaitingForReplicas(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;

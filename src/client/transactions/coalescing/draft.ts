@@ -113,8 +113,9 @@ export class Draft<T extends QueuedUpdate> {
     private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
-    // `maxCallbackMs` is a second limit on the callbacks' time, which is infinite until a write has
-    // lost a conflict. A short attempt leaves other clients less time to change the keys again.
+    // A call's `maxCallbackMs` is a second limit on the callbacks' time. It is infinite until a
+    // write has lost a conflict, after which a short attempt leaves other clients less time to
+    // change the keys again. The fallback of 0 applies only if there are no calls to run.
     const untilMs = Math.min(
       sliceEndMs.get(connection) ?? Infinity,
       connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
@@ -147,7 +148,8 @@ export class Draft<T extends QueuedUpdate> {
       return write === undefined ? this.readValues.get(name) : asPut(write);
     });
     let ownWrites: readonly (ItemWrite | undefined)[];
-    // An earlier draft that was not stored may have set this, at the end of this method.
+    // `resultIfApplied` computes the call's result if the response to the write is lost. An earlier
+    // draft that was not stored may have left one, which no longer applies.
     task.resultIfApplied = undefined;
     try {
       // `scope` restores the caller's async context.

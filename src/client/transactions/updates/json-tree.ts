@@ -1,4 +1,9 @@
 // A tree representation of JSON, in which updates compare a stored value with a callback's result.
+//
+// Decoding can lose data: a schema may hide fields, and `JSON.parse` rounds large integers. What
+// the callback has left alone must keep its stored form, so an update must find out which stored
+// node each node of the result came from. The callback may have moved or copied nodes, so
+// `content`, `id`, `name` and `fingerprint` help to recognize a node in another place.
 
 import { createHash } from 'node:crypto';
 import { inspect } from 'node:util';
@@ -45,11 +50,15 @@ export class JsonNode {
     return this.parent ? [...this.parent.path, this.step] : [];
   }
 
-  /** The name of the nearest field that is or contains this node. */
+  /**
+   * The name of the nearest field that is or contains this node. Together with its text, the name
+   * identifies a leaf that has moved.
+   */
   get name(): string {
     return typeof this.step === 'string' ? this.step : (this.parent as JsonNode).name;
   }
 
+  /** Whether this node is or contains an object, and so may have fields that a schema hides. */
   get hasObjects(): boolean {
     return !!this.fields || !!this.items?.some((item) => item.hasObjects);
   }
@@ -66,15 +75,18 @@ export class JsonNode {
     return (this.#content = isShort ? text : createHash('sha256').update(text).digest('base64'));
   }
 
-  /** The content of the field `id`, unless it is absent or null. */
+  /**
+   * The content of the field `id`, unless it is absent or null. Objects with the same id count as
+   * versions of one object, even if their other fields differ.
+   */
   get id(): string | undefined {
     const id = this.fields?.get('id')?.content;
     return id === 'null' ? undefined : id;
   }
 
   /**
-   * What a copy of this object probably shares with it: its string fields except `id`, or its whole
-   * content if it has none.
+   * The object's string fields except `id`, or its whole content if it has none. If a callback
+   * copies an object, as in `{ ...item, id: 2 }`, the copy probably has the same fingerprint.
    */
   get fingerprint(): string {
     const pick = ({ step, text }: JsonNode) => (step !== 'id' && text[0] === '"' ? text : '');
@@ -145,7 +157,10 @@ export function describeValue(value: unknown, parent?: JsonNode, step: Step = ''
   return node;
 }
 
-/** Reads a text through a schema. Throws if the schema rejects it. */
+/**
+ * Returns the tree of the value that `codec` decodes from `text`. The codec applies the
+ * application's schema, and throws if the schema rejects the value.
+ */
 export function decode(codec: Codec<unknown>, text: string): JsonNode {
   return describeValue(decodeValue(codec, Buffer.from(text)));
 }
@@ -182,7 +197,7 @@ export function formatField(name: Step, text: string): string {
   return `${JSON.stringify(name)}:${text}`;
 }
 
-/** Returns a parsed node as JavaScript reads it without a schema. */
+/** Returns a parsed node as plain `JSON.parse` reads it, without a codec or its schema. */
 export function normalize(node: JsonNode): JsonNode {
   return describeValue(JSON.parse(node.text));
 }

@@ -119,7 +119,8 @@ export class IntentCommits {
       items.map((item) => this.placeIntent(attempt, item).catch(toErrorResult)),
     );
 
-    // Replicas do not check the commit version for drift, so abort if this node's clock has jumped.
+    // The commit version comes from this node's clock, and replicas do not check it for drift. So
+    // abort if the clock has jumped ahead, or the keys would get versions in the future.
     const wallMs = clock.wallMs();
     const hasClockJumped = wallMs - clock.monotonicMs() > clockOffsetMs + maxDriftMs;
     if (
@@ -200,7 +201,7 @@ export class IntentCommits {
     );
     const hasResolvedEarly = await earlyResolution;
     // Step 3 may skip the prepare only with the commit version as its ballot. A failed early start
-    // has already used that ballot.
+    // has already used that ballot, and no ballot may be used twice.
     const maySkipPrepare = earlyResolution === undefined;
     const response = hasResolvedEarly
       ? this.#complete(key, decision as Applied)
@@ -255,6 +256,8 @@ export class IntentCommits {
     this.counts[failedCheck ? 'lost' : 'aborted']++;
     const itemsWith = (kind: IntentResult['kind']): TransactionItem[] =>
       items.filter((_, index) => results[index]?.kind === kind);
+    // This need not wait for the decision. Intents apply only if the decision names their attempt,
+    // and only `#commitAt`, which this attempt will never reach, proposes such a decision.
     this.#removeIntents(attempt, itemsWith('placed'));
 
     const proposed = { kind: 'aborted', isLost: failedCheck !== undefined } as const;

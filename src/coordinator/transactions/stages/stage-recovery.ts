@@ -18,7 +18,9 @@ import type { StageReleases } from './stage-releases.js';
  * transaction's decision, and then releases the stage on all replicas. The round proposes to abort,
  * but keeps an existing decision, and commits if a majority has the stage.
  *
- * A recovery is safe at any time. stage-watchdog.ts decides when to start one.
+ * A recovery is safe at any time, even while the coordinator is alive. The coordinator commits only
+ * through Paxos, or after a unanimous vote, and then every round finds the stage or the decision,
+ * and commits too. stage-watchdog.ts decides when to start a recovery.
  */
 export class StageRecovery {
   constructor(

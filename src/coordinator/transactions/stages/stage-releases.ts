@@ -98,8 +98,9 @@ export class StageReleases {
       const inTransit = peer.trailingAccepts.add(key, keyHash);
       this.send([peer], 'accept', { key, keyHash }, record, (_, response) => {
         peer.trailingAccepts.remove(inTransit);
-        // A replica that has promised a higher ballot would refuse a hint's record too. A promised
-        // horizon needs no hint, because it is sealed only once the replicas agree below it.
+        // A replica that has promised a higher ballot would refuse a hint's record too. A replica
+        // that has promised a higher horizon gets the record without a hint, because that horizon
+        // takes effect only once all replicas have the same records below it.
         if (hintHolderId !== undefined && !isStored(response) && !isRefusedByPromise(response))
           this.context.keepHint(peer.nodeId, key, hintHolderId);
       });

@@ -101,7 +101,8 @@ export class StageVotes extends InFlightRequest implements StageMessage {
    * rebuilds from n2, and finds no stage there. If n2 voted afterwards, this coordinator would
    * count two votes, of which only one exists. So each call carries `seenCommit`, the receiver's
    * commit counter as last seen here, from which n2 can tell that the call predates the rebuild and
-   * refuse it. For that to work, all calls must be sent before the first vote.
+   * refuse it. All calls must be sent before the first vote, because a later call could carry a
+   * counter from after the rebuild.
    */
   collect(): Promise<StageVerdict> {
     const { context } = this;

@@ -209,7 +209,8 @@ export class StagedCommits {
     const { clock, horizonOf } = this.context;
     const id = readTransactionId(key);
     const horizon = horizonOf(partitionOf(hashKey(request.operation.key, this.context.keyGroups)));
-    // Wrong clocks can move the horizon past the transaction id. Only intents can handle that.
+    // Wrong clocks can move the horizon past the transaction id, and a round then assumes that GC
+    // may have dropped the decision. Only intents can handle that (`#findEarlierHorizon`).
     if (compareVersions(id, horizonVersion(horizon)) <= 0) return undefined;
     const localFailure = findFailedCheck(items, local, clock.wallMs());
     if (localFailure === -1) return undefined;
@@ -238,7 +239,10 @@ export class StagedCommits {
     return { kind: 'lost', decision: CHECK_FAILED, records };
   }
 
-  /** Returns the record of the chosen decision. Only a unanimous vote needs no Paxos round. */
+  /**
+   * Returns the record of the chosen decision. A unanimous vote needs no Paxos round: every replica
+   * then has the stage, so any later round can only commit.
+   */
   #decide(
     { request, decisionKey: key }: Attempt,
     version: Version,
@@ -253,8 +257,9 @@ export class StagedCommits {
     const proposed = buildStagedDecision(version);
     const commit = encodeDecision(key, proposed, /* ballot */ id, /* horizon */ ZERO_VERSION);
     if (verdict === 'unanimous') return commit;
-    // The transaction id is the lowest ballot, so the round needs no prepare. If the last vote
-    // arrives during the round, the commit is certain at once.
+    // No ballot below the transaction id may decide, so a prepare would find nothing, and the round
+    // skips it. If the last vote arrives during the round, the vote is unanimous after all, and the
+    // round's result is not needed.
     return new Promise((resolve, reject) => {
       votes.onUnanimousAfterVerdict = () => resolve(commit);
       this.decisions.choose(key, { proposed, firstBallot: id }, request).then(resolve, reject);
