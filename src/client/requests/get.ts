@@ -97,7 +97,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
    */
   override wake(nowMs: number): void {
     if (this.#heldResponse === undefined) super.wake(nowMs);
-    else if (this.#prefersAvailability) this.#skipWritesWaitingForReplicas(nowMs);
+    else if (this.#prefersAvailability) this.#passWritesWaitingForReplicas(nowMs);
     else this.timeOutBehindWrite();
   }
 
@@ -128,16 +128,16 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     this.shared.window.wakeAt(this, this.deadlineMs);
     this.endAttempts('succeeded');
     this.shared.window.releasePermit(this, nowMs);
-    if (this.#prefersAvailability) this.#skipWritesWaitingForReplicas(nowMs);
+    if (this.#prefersAvailability) this.#passWritesWaitingForReplicas(nowMs);
   }
 
   /**
    * Stops waiting for the earlier writes if none of them can reach its replicas, or if the deadline
    * is less than one timer tick away. Otherwise checks again at the next tick.
    */
-  #skipWritesWaitingForReplicas(nowMs: number): void {
+  #passWritesWaitingForReplicas(nowMs: number): void {
     const isLastTick = nowMs + REQUEST_TICK_MS >= this.deadlineMs;
-    this.#orderEntry?.list.skipWritesWaitingForReplicas(this.#orderEntry, isLastTick);
+    this.#orderEntry?.list.passWritesWaitingForReplicas(this.#orderEntry, isLastTick);
     // Any time in the near future means the timer's next tick.
     if (!this.hasEnded) this.shared.window.wakeAt(this, nowMs + 1);
   }

@@ -165,7 +165,7 @@ describe('a read', () => {
       const entry = order.follow(key, /* keyHash */ 1, {
         onWritesEnded: () => void notifiedCount++,
       });
-      entry?.list.skipWritesWaitingForReplicas(entry, /* force */ false);
+      entry?.list.passWritesWaitingForReplicas(entry, /* force */ false);
     }
     // The entry after the write is that of the last read, so the 99 before it are gone.
     expect([notifiedCount, write.orderEntry?.next?.position]).toEqual([100, 100]);

@@ -159,7 +159,7 @@ export class CallListEntry {
     /** The position in the list, which increases from front to back. */
     readonly position: number,
     readonly write: OrderedWrite | undefined,
-    /** Cleared when the follower is notified early, by `skipWritesWaitingForReplicas`. */
+    /** Cleared when the follower is notified early, by `passWritesWaitingForReplicas`. */
     public follower: WriteFollower | undefined,
   ) {}
 
@@ -301,13 +301,12 @@ class CallList implements Chained<CallList> {
 
   /**
    * Notifies the follower at `entry` early if all unfinished writes before it are waiting for
-   * unreachable replicas, or if `force` is set. Only the follower passes these writes. Unlike
-   * skipped `linear` writes, they are unaffected, and continue as before.
+   * unreachable replicas, or if `force` is set. The writes themselves continue as before.
    *
    * A get at ONE or a zone-local level calls this, because it needs fewer replicas and should not
    * fail with those writes. It sets `force` just before its deadline.
    */
-  skipWritesWaitingForReplicas(entry: CallListEntry, force: boolean): void {
+  passWritesWaitingForReplicas(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;
     for (
       let earlier = this.#first;
