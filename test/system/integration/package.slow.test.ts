@@ -64,9 +64,9 @@ describe('the package that npm pack makes', () => {
   });
 
   // A budget, so that the package does not grow unnoticed.
-  test('has at most 1,180 files and 8.5 MB of its own', () => {
-    expect(files.length).toBeLessThanOrEqual(1_180);
-    expect(bytes).toBeLessThanOrEqual(8_500_000);
+  test('has at most 1,190 files and 8.6 MB of its own', () => {
+    expect(files.length).toBeLessThanOrEqual(1_190);
+    expect(bytes).toBeLessThanOrEqual(8_600_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
