@@ -1,7 +1,7 @@
 // Uses a real node in another process, and blocks this process's event loop with `block`. The
 // outcome `none` means that a request had no effect.
 
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
@@ -54,7 +54,11 @@ describe('when the event loop was blocked past a deadline', () => {
   });
 
   test('a write that was not sent yet has no effect, and no node is blamed', async () => {
-    const put = kv.put('late', 'v', { timeoutMs: 50 });
+    // The shared connection may still be probing the node. With another call in flight, the put
+    // would wait for the end of the event loop turn, and its deadline could be noticed first.
+    const idle = await connect({ endpoints: cluster.endpoints, connectTimeoutMs: 60_000 });
+    onTestFinished(() => idle.close());
+    const put = idle.put('late', 'v', { timeoutMs: 50 });
     block(200);
     await expect(put).rejects.toMatchObject({
       code: 'TIMED_OUT',
