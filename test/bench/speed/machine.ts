@@ -11,7 +11,7 @@ const FILE_SYSTEMS: Readonly<Record<number, string>> = {
   0x794c7630: 'overlayfs',
 };
 
-/** The machine and the programs, in two sentences. `others` are versions, by name. */
+/** The machine, the programs and the date, in two sentences. `others` are versions, by name. */
 export function machineText(
   folder: string,
   others: Readonly<Record<string, string | undefined>> = {},
@@ -22,7 +22,8 @@ export function machineText(
   const programs = Object.entries({ Quorate: RELEASE, 'Node.js': process.versions.node, ...others })
     .filter(([, version]) => version !== undefined)
     .map((program) => program.join(' '));
-  return `${cores}, ${Math.round(totalmem() / 1e9)} GB, ${disk}.\n${programs.join(', ')}.`;
+  const date = new Date().toISOString().slice(0, 10);
+  return `${cores}, ${Math.round(totalmem() / 1e9)} GB, ${disk}.\n${programs.join(', ')}, on ${date}.`;
 }
 
 const SYNC_BYTES = 4_096;
