@@ -52,6 +52,8 @@ export interface NodeStamp {
   readonly disk: number;
   /** The time on the node's wall clock. */
   readonly wallMs: number;
+  /** The earliest time to which that clock was set back since the node's previous stamp. */
+  readonly setBackToMs?: number;
   readonly version: string;
 }
 

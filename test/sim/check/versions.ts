@@ -34,11 +34,15 @@ export function checkVersions(history: History, evidence: Evidence): Violation[]
     }
   }
   const latest = new Map<string, string>();
-  for (const { node, disk, wallMs, version } of evidence.nodeStamps) {
+  for (const { node, disk, wallMs, setBackToMs = Infinity, version } of evidence.nodeStamps) {
     const clock = `${node} on disk ${disk}`;
     const before = latest.get(clock) ?? '';
-    const aheadMs = (parseVersion(before)?.wallMs ?? 0) - wallMs;
-    if (version <= before && aheadMs < LEFT_BEHIND_MS) {
+    const beforeMs = parseVersion(before)?.wallMs ?? 0;
+    // A node may have reset its hybrid clock long before this stamp. It then resumed the allowed
+    // drift ahead of its wall clock, which may have caught up since.
+    const wasSetBack =
+      beforeMs - wallMs >= LEFT_BEHIND_MS || beforeMs - setBackToMs >= DEFAULT_MAX_DRIFT_MS;
+    if (version <= before && !wasSetBack) {
       const problem = `${node} stamped ${version} after ${before}`;
       violations.push({ law: 'unique-versions', key: '', problem, entries: [] });
     }

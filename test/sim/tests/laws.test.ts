@@ -272,6 +272,13 @@ describe('the checker', () => {
     // A lower stamp is allowed if the wall clock was set back by seconds.
     const afterSetBack = [first, { ...lower, wallMs: 1_000 }];
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: afterSetBack }))).toEqual([]);
+    // That also holds if the wall clock has almost caught up again, but not after a small step.
+    const caughtUp = [first, { ...lower, setBackToMs: 1_000 }];
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: caughtUp }))).toEqual([]);
+    const smallStep = [first, { ...lower, setBackToMs: 4_800 }];
+    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: smallStep }))).toEqual([
+      'unique-versions',
+    ]);
     // A client's stamp must exceed its own earlier stamps, unless a clock was far off.
     const low = entry('put', 5, 6, { value: 'c', version: '1.5' });
     const history = [putA, putB, low];

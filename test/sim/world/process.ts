@@ -15,6 +15,7 @@ export class MachineClock implements Clock {
   #monotonicBaseMs: number;
   #sinceMs = 0;
   #worstErrorMs = 0;
+  #setBackToMs = Number.POSITIVE_INFINITY;
 
   /**
    * `originMs` is the first reading of the monotonic clock. It differs between machines, so that
@@ -50,8 +51,17 @@ export class MachineClock implements Clock {
   /** Sets the wall clock to `skewMs` ahead of true time. The monotonic clock does not move. */
   setSkew(skewMs: number): void {
     this.#rebase();
-    this.#wallBaseMs = START_WALL_MS + this.#kernel.nowMs + skewMs;
+    const wallMs = START_WALL_MS + this.#kernel.nowMs + skewMs;
+    if (wallMs < this.#wallBaseMs) this.#setBackToMs = Math.min(this.#setBackToMs, wallMs);
+    this.#wallBaseMs = wallMs;
     this.#noteError();
+  }
+
+  /** The earliest time to which the wall clock was set back since the last call, or infinity. */
+  takeSetBackToMs(): number {
+    const setBackToMs = this.#setBackToMs;
+    this.#setBackToMs = Number.POSITIVE_INFINITY;
+    return setBackToMs;
   }
 
   /** Moves both clocks forward, as if the machine had been idle for that long. */

@@ -531,8 +531,14 @@ export class World {
       hasAccess: this.shape.hasAccess,
       defect: this.defect,
       onStamp: (version) => {
-        const wallMs = this.clockOf(host).wallMs();
-        this.#nodeStamps.push({ node: id, disk: this.#disksLost.get(id) ?? 0, wallMs, version });
+        const clock = this.clockOf(host);
+        this.#nodeStamps.push({
+          node: id,
+          disk: this.#disksLost.get(id) ?? 0,
+          wallMs: clock.wallMs(),
+          setBackToMs: clock.takeSetBackToMs(),
+          version,
+        });
       },
     });
   }
