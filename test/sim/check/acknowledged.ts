@@ -1,4 +1,4 @@
-import { isWrite, type History } from '../clients/history.js';
+import { isWrite, type History, type HistoryEntry } from '../clients/history.js';
 import { laterOf, type Evidence, type Violation } from './evidence.js';
 import { replicasIn, shareIn, survivesLoss } from './levels.js';
 
@@ -24,12 +24,36 @@ export function checkAcknowledged(history: History, evidence: Evidence): Violati
     if (evidence.forgot && !survivesLoss(share, replicasIn(evidence, key))) continue;
     if (evidence.everDamaged.has(key) && share.count < 2) continue;
     const newest = newestCopy(key, evidence);
-    if (newest < version) {
+    if (newest < version && !isReplacedByRound(entry, newest, history, evidence)) {
       const problem = `acknowledged with version ${version}, and in the end the newest copy is ${newest || 'none'}`;
       violations.push({ law: 'no-lost-writes', key, problem, entries: [entry] });
     }
   }
   return violations;
+}
+
+/**
+ * A write that meets a version from a wrong clock on some replica continues as a round, whose
+ * ballot exceeds that version. If the round's majority lacks that version, the write keeps its own,
+ * lower one. Returns whether such a write, later than `write` or concurrent, has replaced it.
+ */
+function isReplacedByRound(
+  write: HistoryEntry,
+  newest: string,
+  history: History,
+  { clocksSane, stored }: Evidence,
+): boolean {
+  if (clocksSane) return false;
+  const laterStamps = history
+    .filter((other) => isWrite(other) && other.key === write.key && other.return > write.call)
+    .flatMap(({ stamps = [] }) => stamps);
+  return stored.some(
+    ({ key, version, ballot = '' }) =>
+      key === write.key &&
+      ballot > (write.version ?? '') &&
+      version <= newest &&
+      laterStamps.includes(version),
+  );
 }
 
 function newestCopy(key: string, evidence: Evidence): string {

@@ -129,6 +129,25 @@ describe('the checker', () => {
     expect(judge(history, evidence(tombstone, [A, B, tombstone]))).toEqual([]);
   });
 
+  test('no-lost-writes: after wrong clocks, a round may replace a write with a later one of a lower version', () => {
+    const ahead = entry('put', 1, 2, { value: 'a', version: '8', level: 'ONE' });
+    const later = { ...putB, process: 'c2' };
+    const byRound = { ...B, ballot: '9' };
+    const seen = (held: StoredRecord, clocksSane = false) =>
+      evidence(held, [stored('8', 'a'), held], { clocksSane });
+    expect(lawsBroken([ahead, later], seen(byRound))).toEqual([]);
+
+    const earlier = entry('put', 0.1, 0.2, { value: 'b', version: '2' });
+    expect(lawsBroken([earlier, ahead], seen(byRound))).toEqual(['no-lost-writes']);
+    expect(lawsBroken([ahead, later], seen(byRound, true))).toEqual(['no-lost-writes']);
+    expect(lawsBroken([ahead, later], seen({ ...B, ballot: '7' }))).toEqual(['no-lost-writes']);
+    expect(lawsBroken([ahead, later], seen(B))).toEqual(['no-lost-writes']);
+    const bothLost = evidence(undefined, [stored('8', 'a'), byRound], { clocksSane: false });
+    expect(lawsBroken([ahead, { ...later, status: 'unknown' }], bothLost)).toEqual([
+      'no-lost-writes',
+    ]);
+  });
+
   test('no-lost-writes: an acknowledged write must be on the disks at the end, or a newer write must', () => {
     expect(lawsBroken([putA], evidence(undefined, [A]))).toEqual(['no-lost-writes']);
     expect(lawsBroken([putA, putB], evidence(B, [A, B]))).toEqual([]);
