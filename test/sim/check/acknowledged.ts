@@ -1,3 +1,5 @@
+import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
+import { parseVersion } from '../../../src/core/records/version.js';
 import { isWrite, type History, type HistoryEntry } from '../clients/history.js';
 import { laterOf, type Evidence, type Violation } from './evidence.js';
 import { replicasIn, shareIn, survivesLoss } from './levels.js';
@@ -24,7 +26,10 @@ export function checkAcknowledged(history: History, evidence: Evidence): Violati
     if (evidence.forgot && !survivesLoss(share, replicasIn(evidence, key))) continue;
     if (evidence.everDamaged.has(key) && share.count < 2) continue;
     const newest = newestCopy(key, evidence);
-    if (newest < version && !isReplacedByRound(entry, newest, history, evidence)) {
+    const isOfMinority = share.count <= replicasIn(evidence, key) / 2;
+    if (isOfMinority && newest < version && isReplacedByRound(entry, newest, history, evidence))
+      continue;
+    if (newest < version) {
       const problem = `acknowledged with version ${version}, and in the end the newest copy is ${newest || 'none'}`;
       violations.push({ law: 'no-lost-writes', key, problem, entries: [entry] });
     }
@@ -35,15 +40,17 @@ export function checkAcknowledged(history: History, evidence: Evidence): Violati
 /**
  * A write that meets a version from a wrong clock on some replica continues as a round, whose
  * ballot exceeds that version. If the round's majority lacks that version, the write keeps its own,
- * lower one. Returns whether such a write, later than `write` or concurrent, has replaced it.
+ * lower one. Returns whether `write` has a version from a wrong clock, and a later or concurrent
+ * write has replaced it that way.
  */
 function isReplacedByRound(
   write: HistoryEntry,
   newest: string,
   history: History,
-  { clocksSane, stored }: Evidence,
+  { startWallMs, stored }: Evidence,
 ): boolean {
-  if (clocksSane) return false;
+  const aheadMs = (parseVersion(write.version ?? '')?.wallMs ?? 0) - startWallMs - write.returnMs;
+  if (aheadMs <= DEFAULT_MAX_DRIFT_MS) return false;
   const laterStamps = history
     .filter((other) => isWrite(other) && other.key === write.key && other.return > write.call)
     .flatMap(({ stamps = [] }) => stamps);

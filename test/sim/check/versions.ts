@@ -37,12 +37,8 @@ export function checkVersions(history: History, evidence: Evidence): Violation[]
   for (const { node, disk, wallMs, setBackToMs = Infinity, version } of evidence.nodeStamps) {
     const clock = `${node} on disk ${disk}`;
     const before = latest.get(clock) ?? '';
-    const beforeMs = parseVersion(before)?.wallMs ?? 0;
-    // A node may have reset its hybrid clock long before this stamp. It then resumed the allowed
-    // drift ahead of its wall clock, which may have caught up since.
-    const wasSetBack =
-      beforeMs - wallMs >= LEFT_BEHIND_MS || beforeMs - setBackToMs >= DEFAULT_MAX_DRIFT_MS;
-    if (version <= before && !wasSetBack) {
+    const aheadMs = (parseVersion(before)?.wallMs ?? 0) - wallMs;
+    if (version <= before && aheadMs < LEFT_BEHIND_MS && !isReset(before, version, setBackToMs)) {
       const problem = `${node} stamped ${version} after ${before}`;
       violations.push({ law: 'unique-versions', key: '', problem, entries: [] });
     }
@@ -52,6 +48,17 @@ export function checkVersions(history: History, evidence: Evidence): Violation[]
   // so far ahead. The third part therefore applies only if clocks stayed within the drift.
   if (evidence.clocksSane) violations.push(...checkCauses(history, evidence));
   return violations;
+}
+
+/**
+ * Whether a node may have reset its hybrid clock between these stamps, after its wall clock was set
+ * back. The hybrid clock then gets a new writer id, and restarts `maxDriftMs` ahead of the wall clock.
+ */
+function isReset(before: string, after: string, setBackToMs: number): boolean {
+  const [old, next] = [parseVersion(before), parseVersion(after)];
+  if (old === undefined || next === undefined) return false;
+  const hasNewWriter = old.writerHi !== next.writerHi || old.writerLo !== next.writerLo;
+  return hasNewWriter && next.wallMs >= Math.floor(setBackToMs) + DEFAULT_MAX_DRIFT_MS;
 }
 
 function isStampedWrite(entry: HistoryEntry): boolean {

@@ -129,23 +129,26 @@ describe('the checker', () => {
     expect(judge(history, evidence(tombstone, [A, B, tombstone]))).toEqual([]);
   });
 
-  test('no-lost-writes: after wrong clocks, a round may replace a write with a later one of a lower version', () => {
-    const ahead = entry('put', 1, 2, { value: 'a', version: '8', level: 'ONE' });
-    const later = { ...putB, process: 'c2' };
-    const byRound = { ...B, ballot: '9' };
-    const seen = (held: StoredRecord, clocksSane = false) =>
-      evidence(held, [stored('8', 'a'), held], { clocksSane });
+  test('no-lost-writes: a round may replace a future version on a minority with a later write', () => {
+    const [future, normal] = [stampAt(9_000), stampAt(1_003)];
+    const ahead = entry('put', 1, 2, { value: 'a', version: future, level: 'ONE' });
+    const later = entry('put', 3, 4, { value: 'b', version: normal, process: 'c2' });
+    const plain = stored(normal, 'b');
+    const byRound = { ...plain, ballot: stampAt(9_001) };
+    const seen = (held: StoredRecord | undefined, rest?: Partial<Evidence>) =>
+      evidence(held, [stored(future, 'a'), held ?? byRound], { clocksSane: false, ...rest });
     expect(lawsBroken([ahead, later], seen(byRound))).toEqual([]);
 
-    const earlier = entry('put', 0.1, 0.2, { value: 'b', version: '2' });
-    expect(lawsBroken([earlier, ahead], seen(byRound))).toEqual(['no-lost-writes']);
-    expect(lawsBroken([ahead, later], seen(byRound, true))).toEqual(['no-lost-writes']);
-    expect(lawsBroken([ahead, later], seen({ ...B, ballot: '7' }))).toEqual(['no-lost-writes']);
-    expect(lawsBroken([ahead, later], seen(B))).toEqual(['no-lost-writes']);
-    const bothLost = evidence(undefined, [stored('8', 'a'), byRound], { clocksSane: false });
-    expect(lawsBroken([ahead, { ...later, status: 'unknown' }], bothLost)).toEqual([
-      'no-lost-writes',
-    ]);
+    const earlier = entry('put', 0.1, 0.2, { value: 'b', version: normal });
+    const losses = [
+      lawsBroken([earlier, ahead], seen(byRound)),
+      lawsBroken([{ ...ahead, level: 'QUORUM' }, later], seen(byRound)),
+      lawsBroken([ahead, later], seen(byRound, { startWallMs: 9_000 })),
+      lawsBroken([ahead, later], seen({ ...plain, ballot: stampAt(8_000) })),
+      lawsBroken([ahead, later], seen(plain)),
+      lawsBroken([ahead, { ...later, status: 'unknown' }], seen(undefined)),
+    ];
+    expect(losses).toEqual(losses.map(() => ['no-lost-writes']));
   });
 
   test('no-lost-writes: an acknowledged write must be on the disks at the end, or a newer write must', () => {
@@ -291,13 +294,16 @@ describe('the checker', () => {
     // A lower stamp is allowed if the wall clock was set back by seconds.
     const afterSetBack = [first, { ...lower, wallMs: 1_000 }];
     expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: afterSetBack }))).toEqual([]);
-    // That also holds if the wall clock has almost caught up again, but not after a small step.
-    const caughtUp = [first, { ...lower, setBackToMs: 1_000 }];
-    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: caughtUp }))).toEqual([]);
-    const smallStep = [first, { ...lower, setBackToMs: 4_800 }];
-    expect(lawsBroken([putA], evidence(A, [A], { nodeStamps: smallStep }))).toEqual([
-      'unique-versions',
-    ]);
+    // If the wall clock has almost caught up again, the stamp must come from a reset.
+    const reset = formatVersion({ wallMs: 4_900, logical: 0, writerHi: 2, writerLo: 2 });
+    const afterStep = (setBackToMs: number, version: string) =>
+      lawsBroken(
+        [putA],
+        evidence(A, [A], { nodeStamps: [first, { ...lower, setBackToMs, version }] }),
+      );
+    expect(afterStep(1_000, reset)).toEqual([]);
+    expect(afterStep(1_000, lower.version)).toEqual(['unique-versions']);
+    expect(afterStep(4_800, reset)).toEqual(['unique-versions']);
     // A client's stamp must exceed its own earlier stamps, unless a clock was far off.
     const low = entry('put', 5, 6, { value: 'c', version: '1.5' });
     const history = [putA, putB, low];
