@@ -183,6 +183,8 @@ export interface PaxosFallback {
    * version.
    */
   write(target: RequestTarget, outcome: Outcome, ballotMustExceed?: Uint8Array): void;
+  /** Stores a write on a majority after it was acknowledged. Nobody gets the round's response. */
+  complete(target: RequestTarget): void;
 }
 
 /** Responds to the operation. If the record has an intent, the intent handler responds instead. */

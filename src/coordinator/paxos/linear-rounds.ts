@@ -62,6 +62,17 @@ export class LinearRounds implements PaxosFallback {
   }
 
   /**
+   * Stores a write on a majority, after its caller was told that a level such as ONE is met. The
+   * round keeps the write's deadline, and the caller can no longer cancel it.
+   */
+  complete(target: RequestTarget): void {
+    const { kind, key, record, options, deadlineMs } = target.operation;
+    const operation = { kind, key, record, options, deadlineMs, fresh: false, onResponse() {} };
+    const change = { kind: 'plain', next: decodeNextValue(record), isAcknowledged: true } as const;
+    this.#start({ target: { ...target, operation }, id: versionOf(record), change });
+  }
+
+  /**
    * Starts a LINEARIZABLE put, delete, compare-and-set or counter increment. Retries reuse `id`.
    */
   put(target: RequestTarget, id: Version): void {

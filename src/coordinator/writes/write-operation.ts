@@ -18,12 +18,14 @@ import {
   buildFailureResponse,
   isDiskFull,
   isRefusedByPromise,
+  isStored,
   mayHaveStored,
   chooseUnmetLevelCode,
   buildReplicaOutcome,
   type SlotResponse,
 } from '../responses.js';
 import type { CoordinatorContext } from '../context.js';
+import { completeWrite } from './complete-write.js';
 import { keepHints } from './keep-hints.js';
 import type { PeerState } from '../peers/peer-state.js';
 import { PlainOperation } from '../plain-operation.js';
@@ -38,7 +40,8 @@ import type { RequestTarget } from '../validation.js';
  * 4. When every replica has responded or timed out, hints are stored for those that failed.
  *
  * LINEARIZABLE operations on the same key can block the write, by a Paxos promise or by a record
- * that they wrote. `#continueAsRound` then hands the write over to a Paxos round.
+ * that they wrote. `#continueAsRound` then hands the write over to a Paxos round. If the caller
+ * already has its response, `#completeOnMajority` does.
  */
 export class WriteOperation extends PlainOperation implements ApplyCall {
   /** Tells replicas that the record is a new write, and not a repair or a Paxos accept. */
@@ -58,6 +61,10 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * would override the write, so a Paxos round must place the write above it.
    */
   #futureVersion: Uint8Array | undefined;
+  /** Whether a Paxos round has kept the write off some replica. */
+  #wasBlocked = false;
+  /** Whether the write was acknowledged, and `#completeOnMajority` has not run. */
+  #mayNeedMajority = false;
 
   constructor(context: CoordinatorContext, target: RequestTarget, startedMs: number) {
     super(context, target, startedMs);
@@ -138,8 +145,10 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
         tally.recordRefused(slot);
         break;
     }
+    this.#wasBlocked ||= this.#isBlockedByRound(response);
     if (this.isInFlight) this.#finishIfDecided();
     if (this.isInFlight && this.#needsRound(response)) this.#fallBackIfOthersAreSilent();
+    if (this.#wasBlocked && this.#mayNeedMajority) this.#completeOnMajority();
     if (tally.isComplete) keepHints(this.context, this.key, this.peers, this.responses);
   }
 
@@ -199,6 +208,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   #succeed(): void {
     invariant(this.#tally.responseCount >= this.target.needed, 'too few replicas have a write');
     this.context.inFlight.remove(this);
+    this.#mayNeedMajority = true;
     const shadowingHeader = this.#shadowingHeader;
     // Advance this node's clock, so that its next version is above the superseding record.
     if (shadowingHeader !== undefined) this.context.observe(versionOf(shadowingHeader));
@@ -210,16 +220,23 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   /**
-   * Whether a replica did not store the write, but a Paxos round could. There are two cases:
-   *
-   * - The replica refused the write because it has promised a Paxos ballot.
-   * - The replica kept a record from a Paxos round or a faulty clock. Such a record may hold an
-   *   older value under a higher version, so it does not supersede the write.
+   * Whether a replica did not store the write, but a Paxos round could: another round has blocked
+   * it, or the replica kept a record from a faulty clock.
    */
   #needsRound(response: SlotResponse): boolean {
     if (typeof response === 'string') return false;
-    if (response.kind !== 'kept') return isRefusedByPromise(response);
-    return this.#isFromFuture(response.header) || !countsAsStored(response.header, this.record);
+    if (this.#isBlockedByRound(response)) return true;
+    return response.kind === 'kept' && this.#isFromFuture(response.header);
+  }
+
+  /**
+   * Whether the replica has promised a higher Paxos ballot, or kept a record from a round. Such a
+   * record may hold an older value under its newer version.
+   */
+  #isBlockedByRound(response: Exclude<SlotResponse, string>): boolean {
+    return response.kind === 'kept'
+      ? !countsAsStored(response.header, this.record)
+      : isRefusedByPromise(response);
   }
 
   /** Whether a record's version is further ahead of this node's clock than the tolerated skew. */
@@ -235,6 +252,14 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   #continueAsRound(): void {
     this.context.inFlight.remove(this);
     this.context.rounds.write(this.target, this.#tally.outcome, this.#futureVersion);
+  }
+
+  /** Completes the write unless a majority has it. Pending replicas may be silent, so none counts. */
+  #completeOnMajority(): void {
+    this.#mayNeedMajority = false;
+    const holders = this.responses.filter((each) => isStored(each) && !this.#needsRound(each));
+    if (holders.length < this.target.route.quorum && !this.isPastDeadline)
+      void completeWrite(this.context, this.target);
   }
 
   protected override fail(code: ErrorCode, outcome = this.#tally.outcome): void {

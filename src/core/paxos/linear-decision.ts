@@ -55,9 +55,10 @@ export type LinearChange =
   | { readonly kind: 'outcome' }
   /**
    * A plain write that must be completed by a round. Its id is its own version. It takes effect
-   * unless the value has changed since that version.
+   * unless the value has changed since that version. `isAcknowledged` means that its client already
+   * has a response.
    */
-  | { readonly kind: 'plain'; readonly next: NextValue };
+  | { readonly kind: 'plain'; readonly next: NextValue; readonly isAcknowledged?: boolean };
 
 /** What a key will hold. Without `value` the key is deleted. */
 export interface NextValue {
@@ -179,7 +180,10 @@ export function decide(
     return register.proposeUnchanged(UNKNOWN_RESULT, lastChangeOf(stored));
   const lookup = register.lookUpRequest();
   if (change.kind === 'outcome') return decideOutcome(register, lookup);
-  if (change.kind === 'plain') return decidePlainWrite(register, lookup, change.next);
+  if (change.kind === 'plain') {
+    const decidePlain = change.isAcknowledged ? decideAcknowledgedWrite : decidePlainWrite;
+    return decidePlain(register, lookup, change.next);
+  }
   if (lookup.kind !== 'new') return decideRetry(register, lookup);
   if (change.kind === 'add') return decideAddition(register, change.delta, change.ttlMs);
   const isExpectationMet =
@@ -285,6 +289,24 @@ function decidePlainWrite(
   return stored === undefined
     ? { kind: 'forgotten', floor: prepared.horizon }
     : register.proposeLost();
+}
+
+/**
+ * Like {@link decidePlainWrite}, without its exceptions for wrong clocks. The client may have written
+ * the key again since, so the write takes effect only at its own version, and only if that is not in
+ * the future.
+ */
+function decideAcknowledgedWrite(
+  register: Register,
+  lookup: DedupLookup,
+  next: NextValue,
+): Proposal {
+  const { request, prepared, changed } = register;
+  const { id } = request;
+  const isNewest = compareVersions(id, changed) > 0 && id.wallMs <= prepared.maxAcceptedWallMs;
+  return isNewest && lookup.kind !== 'recorded'
+    ? register.proposeWrite(next, RESULT_CODES.applied, id, /* changedAt */ id)
+    : register.proposeUnchanged(RESULT_CODES.lost, changed);
 }
 
 /**

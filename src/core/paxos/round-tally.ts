@@ -24,7 +24,8 @@ import { compareBytesAt, readVersion, VERSION_BYTES, type Version } from '../rec
 // A plain write is an accept at its own version. It may skip the prepare, because it does not
 // depend on the old value. If a majority accepted it, every later prepare finds it. If only a
 // minority did, either a round finds it and it takes effect, or a round does not and a newer record
-// replaces it.
+// replaces it. So the coordinator of an acknowledged write that meets such a round applies the write
+// again, in a round of its own.
 //
 // A replica can lose its promises with its disk. It could then accept a lower ballot that it had
 // promised to reject. So a rebuild copies promises along with records. Suppose that n1 and n2

@@ -180,6 +180,7 @@ export class ScriptedCluster {
       rounds: {
         read: (target) => this.rounds.read(target),
         write: (target, outcome, above) => this.rounds.write(target, outcome, above),
+        complete: (target) => this.rounds.complete(target),
       },
       intents: {
         givesUpOnMissing: () => false,

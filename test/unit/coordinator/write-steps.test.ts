@@ -184,6 +184,40 @@ describe('a write', () => {
   });
 });
 
+// A write at ONE has its response after n1 has stored it.
+describe('an acknowledged write', () => {
+  const recordOfRound = recordAt('k', 'old', -50, { dedupTable: encodeDedupTable(ZERO_VERSION) });
+
+  test.each([
+    ['a promise blocks it afterwards', [APPLIED, preempted(5)]],
+    ['a replica keeps the record of a round', [APPLIED, kept(recordOfRound)]],
+    ['a promise has blocked it before', [preempted(5), APPLIED]],
+    ['promises block it on two replicas', [APPLIED, preempted(5), preempted(5)]],
+  ])('is looked for on a majority, once, if %s', async (_, responses) => {
+    const cluster = await ScriptedCluster.start();
+    const put = cluster.write(RECORD, { level: 'ONE' });
+    await cluster.calls();
+    await respondInOrder(cluster, responses);
+    expect([await cluster.calls(), put.answers]).toEqual([
+      'record n1, header n2',
+      [SUCCESS_RESPONSE],
+    ]);
+  });
+
+  test.each([
+    ['a majority has it', { responses: [APPLIED, APPLIED, preempted(5)], waitMs: 0 }],
+    ['replicas refuse it for other reasons', { responses: [APPLIED, BUSY, BUSY], waitMs: 0 }],
+    ['its deadline has passed', { responses: [APPLIED, preempted(5)], waitMs: 60 }],
+  ])('causes no more calls if %s', async (_, { responses: [first, ...others], waitMs }) => {
+    const cluster = await ScriptedCluster.start();
+    cluster.write(RECORD, { level: 'ONE', timeoutMs: 50 });
+    await cluster.answer(first as Answer, 'n1');
+    await cluster.time.advance(waitMs);
+    for (const [i, response] of others.entries()) await cluster.answer(response, `n${i + 2}`);
+    expect(await cluster.calls()).toBe('write n1 n2 n3');
+  });
+});
+
 // If replicas refuse a plain write because of Paxos or a faulty clock, the coordinator applies the
 // write in a Paxos round instead. The round begins with a prepare to n1 and n2.
 describe('a write continues as a round', () => {
