@@ -172,8 +172,8 @@ export interface IntentHandler {
 
 /**
  * Takes over a read or write that began without Paxos, and completes it with Paxos rounds. That is
- * needed, for example, when replicas refuse it because they have promised a ballot. Both methods
- * respond to the caller of `target.operation`.
+ * needed, for example, when replicas refuse it because they have promised a ballot. Each method
+ * responds to the caller of `target.operation`.
  */
 export interface PaxosFallback {
   read(target: RequestTarget): void;
@@ -183,7 +183,7 @@ export interface PaxosFallback {
    * version.
    */
   write(target: RequestTarget, outcome: Outcome, ballotMustExceed?: Uint8Array): void;
-  /** Stores a write on a majority after it was acknowledged. Nobody gets the round's response. */
+  /** For a write that less than a majority has acknowledged. */
   complete(target: RequestTarget): void;
 }
 

@@ -213,7 +213,8 @@ export class NodeCoordinator implements Coordinator {
   }
 
   /**
-   * Rejects new requests from now on. Resolves when no request is in flight, or after `graceMs`.
+   * Rejects new requests from now on. Resolves when no request is in flight and no acknowledged
+   * write is still on its way to a majority, or after `graceMs`.
    */
   async drain(graceMs: number): Promise<void> {
     const { nodeId, timers, inFlight } = this.context;

@@ -65,6 +65,8 @@ export class InFlight {
   /** No deadline is earlier than this. */
   #earliestDeadlineMs = Infinity;
   #isTickScheduled = false;
+  /** How many requests have their response, but still have work that a stop should wait for. */
+  #followUps = 0;
   #onEmpty: (() => void)[] = [];
 
   constructor(
@@ -122,9 +124,17 @@ export class InFlight {
     this.#bytes -= operation.bytes;
     this.#receivedBytes -= operation.receivedBytes;
     if (operation.needsTicks) this.#tickingCount--;
-    if (this.count === 0 && this.#onEmpty.length > 0) {
-      for (const onEmpty of this.#onEmpty.splice(0)) onEmpty();
-    }
+    if (this.#onEmpty.length > 0) this.#reportIfEmpty();
+  }
+
+  /** Delays {@link whenEmpty} until {@link endFollowUp}. Call it before the request is removed. */
+  beginFollowUp(): void {
+    this.#followUps++;
+  }
+
+  endFollowUp(): void {
+    this.#followUps--;
+    if (this.#onEmpty.length > 0) this.#reportIfEmpty();
   }
 
   /**
@@ -143,10 +153,15 @@ export class InFlight {
     for (let request = this.#first; request !== undefined; request = request.next) yield request;
   }
 
-  /** Calls `onEmpty` as soon as nothing is in flight. */
+  /** Calls `onEmpty` as soon as nothing is in flight, and no follow-up is left. */
   whenEmpty(onEmpty: () => void): void {
-    if (this.count === 0) onEmpty();
-    else this.#onEmpty.push(onEmpty);
+    this.#onEmpty.push(onEmpty);
+    this.#reportIfEmpty();
+  }
+
+  #reportIfEmpty(): void {
+    if (this.count > 0 || this.#followUps > 0) return;
+    for (const onEmpty of this.#onEmpty.splice(0)) onEmpty();
   }
 
   #scheduleTick(): void {

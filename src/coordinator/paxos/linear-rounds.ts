@@ -61,15 +61,11 @@ export class LinearRounds implements PaxosFallback {
     this.#start({ target, id: versionOf(record), change, outcome, ballotMustExceed });
   }
 
-  /**
-   * Stores a write on a majority, after its caller was told that a level such as ONE is met. The
-   * round keeps the write's deadline, and the caller can no longer cancel it.
-   */
+  /** Stores a write on a majority, after its client was told that a level such as ONE is met. */
   complete(target: RequestTarget): void {
-    const { kind, key, record, options, deadlineMs } = target.operation;
-    const operation = { kind, key, record, options, deadlineMs, fresh: false, onResponse() {} };
+    const { record } = target.operation;
     const change = { kind: 'plain', next: decodeNextValue(record), isAcknowledged: true } as const;
-    this.#start({ target: { ...target, operation }, id: versionOf(record), change });
+    this.#start({ target, id: versionOf(record), change });
   }
 
   /**

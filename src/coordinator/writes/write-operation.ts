@@ -18,7 +18,6 @@ import {
   buildFailureResponse,
   isDiskFull,
   isRefusedByPromise,
-  isStored,
   mayHaveStored,
   chooseUnmetLevelCode,
   buildReplicaOutcome,
@@ -41,7 +40,7 @@ import type { RequestTarget } from '../validation.js';
  *
  * LINEARIZABLE operations on the same key can block the write, by a Paxos promise or by a record
  * that they wrote. `#continueAsRound` then hands the write over to a Paxos round. If the caller
- * already has its response, `#completeOnMajority` does.
+ * already has its response, `#followUp` does.
  */
 export class WriteOperation extends PlainOperation implements ApplyCall {
   /** Tells replicas that the record is a new write, and not a repair or a Paxos accept. */
@@ -61,10 +60,12 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * would override the write, so a Paxos round must place the write above it.
    */
   #futureVersion: Uint8Array | undefined;
+  /** How many replicas have the write or a newer one, also those outside the level's zone. */
+  #holders = 0;
   /** Whether a Paxos round has kept the write off some replica. */
   #wasBlocked = false;
-  /** Whether the write was acknowledged, and `#completeOnMajority` has not run. */
-  #mayNeedMajority = false;
+  /** Whether the write is acknowledged, and `#followUp` still waits for a majority to have it. */
+  #awaitsMajority = false;
 
   constructor(context: CoordinatorContext, target: RequestTarget, startedMs: number) {
     super(context, target, startedMs);
@@ -114,6 +115,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     switch (response.kind) {
       case 'applied':
         tally.recordStored(slot);
+        this.#holders++;
         break;
       // The replica kept its own record, which is at least as new as the write.
       case 'kept':
@@ -132,6 +134,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
           break;
         }
         tally.recordStored(slot);
+        this.#holders++;
         if (compareRecords(response.header, this.#shadowingHeader ?? this.record) > 0) {
           this.#shadowingHeader = response.header;
         }
@@ -148,7 +151,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     this.#wasBlocked ||= this.#isBlockedByRound(response);
     if (this.isInFlight) this.#finishIfDecided();
     if (this.isInFlight && this.#needsRound(response)) this.#fallBackIfOthersAreSilent();
-    if (this.#wasBlocked && this.#mayNeedMajority) this.#completeOnMajority();
+    if (this.#awaitsMajority) this.#followUp();
     if (tally.isComplete) keepHints(this.context, this.key, this.peers, this.responses);
   }
 
@@ -207,8 +210,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
 
   #succeed(): void {
     invariant(this.#tally.responseCount >= this.target.needed, 'too few replicas have a write');
+    this.#awaitsMajority = this.#holders < this.target.route.quorum;
+    if (this.#awaitsMajority) this.context.inFlight.beginFollowUp();
     this.context.inFlight.remove(this);
-    this.#mayNeedMajority = true;
     const shadowingHeader = this.#shadowingHeader;
     // Advance this node's clock, so that its next version is above the superseding record.
     if (shadowingHeader !== undefined) this.context.observe(versionOf(shadowingHeader));
@@ -254,12 +258,17 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     this.context.rounds.write(this.target, this.#tally.outcome, this.#futureVersion);
   }
 
-  /** Completes the write unless a majority has it. Pending replicas may be silent, so none counts. */
-  #completeOnMajority(): void {
-    this.#mayNeedMajority = false;
-    const holders = this.responses.filter((each) => isStored(each) && !this.#needsRound(each));
-    if (holders.length < this.target.route.quorum && !this.isPastDeadline)
-      void completeWrite(this.context, this.target);
+  /**
+   * Called for each response after the write was acknowledged by less than a majority. A blocked
+   * write is completed without waiting for pending replicas, which may be silent.
+   */
+  #followUp(): void {
+    const { context, target } = this;
+    const hasMajority = this.#holders >= target.route.quorum;
+    if (!hasMajority && !this.#wasBlocked && !this.#tally.isComplete) return;
+    this.#awaitsMajority = false;
+    if (hasMajority || !this.#wasBlocked) context.inFlight.endFollowUp();
+    else void completeWrite(context, target).finally(() => context.inFlight.endFollowUp());
   }
 
   protected override fail(code: ErrorCode, outcome = this.#tally.outcome): void {

@@ -2,7 +2,7 @@
 // or a stage on the other replicas may store the old value again, in a newer record. That changes
 // nothing, so it must not replace the write.
 
-import { expect, test } from 'vitest';
+import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { PutOptions } from '../../../src/client/api/types/options.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -23,11 +23,12 @@ const RIVALS = {
 } satisfies Record<string, Rival>;
 
 const RACES = 40;
+const KEYS = Array.from({ length: RACES }, (_, at) => `k${at}`);
 
 interface Race {
   /** The coordinators of the write and of its rival. */
   readonly via: readonly [string, string];
-  readonly options: Pick<PutOptions, 'consistency' | 'zone'>;
+  readonly options: Pick<PutOptions, 'consistency' | 'zone' | 'timeoutMs'>;
   /** The rival starts up to this long before or after the write. */
   readonly spreadMs: number;
 }
@@ -38,8 +39,7 @@ async function findLostWrites(sim: SimCluster, rival: Rival, race: Race): Promis
   const { via, options, spreadMs } = race;
   const { kv: writer } = await connectOnlyTo(sim, via[0]);
   const { kv: other } = await connectOnlyTo(sim, via[1]);
-  const keys = Array.from({ length: RACES }, (_, at) => `k${at}`);
-  for (const [at, key] of keys.entries()) {
+  for (const [at, key] of KEYS.entries()) {
     await writer.put(key, 'old', { consistency: 'ALL' });
     const write = () => (at % 2 ? writer.put(key, 'new', options) : writer.delete(key, options));
     await Promise.all([
@@ -49,8 +49,8 @@ async function findLostWrites(sim: SimCluster, rival: Rival, race: Race): Promis
   }
   // Long enough for every call to end, and for repairs to spread the newest records.
   await sim.sleep(10_000);
-  const values = await other.getMany(keys, { consistency: 'ALL' });
-  return keys.filter((_, at) => values[at] === 'old');
+  const values = await other.getMany(KEYS, { consistency: 'ALL' });
+  return KEYS.filter((_, at) => values[at] === 'old');
 }
 
 test.each(Object.entries(RIVALS))('a write at ONE outlasts %s', (_, rival) =>
@@ -60,12 +60,40 @@ test.each(Object.entries(RIVALS))('a write at ONE outlasts %s', (_, rival) =>
   }),
 );
 
-test('a write at LOCAL_QUORUM outlasts the check of an intent from another region', () =>
-  inRegions(3, async (sim) => {
-    const options = { consistency: 'LOCAL_QUORUM', zone: 'east' } as const;
-    const race = { via: ['n1', 'n4'], options, spreadMs: 2 * REGION_ROUND_TRIP_MS } as const;
-    expect(await findLostWrites(sim, RIVALS['the check of an intent'], race)).toEqual([]);
-  }));
+describe('a write at LOCAL_QUORUM outlasts the check of an intent from another region', () => {
+  const options = { consistency: 'LOCAL_QUORUM', zone: 'east' } as const;
+  const rival = RIVALS['the check of an intent'];
+
+  test('although its timeout is too short for a round', () =>
+    inRegions(3, async (sim) => {
+      const race = {
+        via: ['n1', 'n4'],
+        options: { ...options, timeoutMs: 2 * REGION_ROUND_TRIP_MS },
+        spreadMs: 2 * REGION_ROUND_TRIP_MS,
+      } as const;
+      expect(await findLostWrites(sim, rival, race)).toEqual([]);
+    }));
+
+  test('although its coordinator is stopped', () =>
+    inRegions(3, async (sim) => {
+      keepDistantKeyUnstaged();
+      const { kv: writer } = await connectOnlyTo(sim, 'n1');
+      const { kv: other } = await connectOnlyTo(sim, 'n4');
+      await Promise.all(KEYS.map((key) => writer.put(key, 'old', { consistency: 'ALL' })));
+      await sim.sleep(3_000);
+      // The rivals start one after another, over two round trips. Then all keys are written.
+      const spreadMs = 2 * REGION_ROUND_TRIP_MS;
+      const rivals = KEYS.map((key, at) =>
+        sim.sleep((spreadMs * at) / RACES).then(() => resultOf(rival(other, key))),
+      );
+      await sim.sleep(spreadMs);
+      await Promise.all(KEYS.map((key) => writer.put(key, 'new', options)));
+      sim.machine('n1').stop(/* graceMs */ 10_000);
+      await Promise.all(rivals);
+      await sim.sleep(10_000);
+      expect(await other.getMany(KEYS)).toEqual(KEYS.map(() => 'new'));
+    }));
+});
 
 // The manual lists this among the exceptions to the guarantees.
 test.each([

@@ -108,11 +108,17 @@ class SceneActions {
     await this.readBoth();
   }
 
-  /** Writes the key at ONE. Only n3 stores the write, because it has missed the intent. */
+  /**
+   * Writes the key at ONE, on n3, which has missed the intent. The write does not get to the others,
+   * whose intent would make its coordinator complete it in a round.
+   */
   async writeWhereIntentIsMissing(key: string): Promise<void> {
     await this.sim.sleep(150);
     this.stopRefusing();
+    this.refusing.all.add(`n1 ${key}`).add(`n2 ${key}`);
     await this.log.put(this.kv, key, 'ONE');
+    await this.sim.sleep(10);
+    this.stopRefusing();
   }
 }
 

@@ -51,15 +51,15 @@ function isReplacedByRound(
 ): boolean {
   const aheadMs = (parseVersion(write.version ?? '')?.wallMs ?? 0) - startWallMs - write.returnMs;
   if (aheadMs <= DEFAULT_MAX_DRIFT_MS) return false;
-  const laterStamps = history
-    .filter((other) => isWrite(other) && other.key === write.key && other.return > write.call)
-    .flatMap(({ stamps = [] }) => stamps);
+  const laterWrites = history.filter(
+    (other) => isWrite(other) && other.key === write.key && other.return > write.call,
+  );
   return stored.some(
     ({ key, version, ballot = '' }) =>
       key === write.key &&
       ballot > (write.version ?? '') &&
       version <= newest &&
-      laterStamps.includes(version),
+      laterWrites.some(({ stamps }) => stamps?.includes(version)),
   );
 }
 

@@ -205,16 +205,30 @@ describe('an acknowledged write', () => {
   });
 
   test.each([
-    ['a majority has it', { responses: [APPLIED, APPLIED, preempted(5)], waitMs: 0 }],
-    ['replicas refuse it for other reasons', { responses: [APPLIED, BUSY, BUSY], waitMs: 0 }],
-    ['its deadline has passed', { responses: [APPLIED, preempted(5)], waitMs: 60 }],
-  ])('causes no more calls if %s', async (_, { responses: [first, ...others], waitMs }) => {
+    ['a majority has it', [APPLIED, APPLIED, preempted(5)]],
+    ['replicas refuse it for other reasons', [APPLIED, BUSY, BUSY]],
+  ])('causes no more calls if %s', async (_, responses) => {
     const cluster = await ScriptedCluster.start();
-    cluster.write(RECORD, { level: 'ONE', timeoutMs: 50 });
-    await cluster.answer(first as Answer, 'n1');
-    await cluster.time.advance(waitMs);
-    for (const [i, response] of others.entries()) await cluster.answer(response, `n${i + 2}`);
+    cluster.write(RECORD, { level: 'ONE' });
+    await respondInOrder(cluster, responses);
     expect(await cluster.calls()).toBe('write n1 n2 n3');
+  });
+
+  test.each([
+    ['until a majority has it', { responses: [APPLIED], isDelayed: true }],
+    ['while it is completed', { responses: [APPLIED, preempted(5)], isDelayed: true }],
+    ['no longer once a majority has it', { responses: [APPLIED, APPLIED], isDelayed: false }],
+    ['no longer once all have responded', { responses: [APPLIED, BUSY, LOST], isDelayed: false }],
+  ])('delays a stop %s', async (_, { responses, isDelayed }) => {
+    const cluster = await ScriptedCluster.start();
+    cluster.write(RECORD, { level: 'ONE' });
+    let mayStop = false;
+    cluster.context.inFlight.whenEmpty(() => (mayStop = true));
+    await respondInOrder(cluster, responses);
+    expect(mayStop).toBe(!isDelayed);
+    await cluster.time.advance(10_000);
+    await cluster.serve();
+    expect(mayStop).toBe(true);
   });
 });
 
