@@ -37,6 +37,8 @@ export class CallLimiter {
     private readonly connection: Connection,
     /** The application's own limit, if it has set one. */
     readonly limit?: number,
+    /** {@link admitMore} admits nothing while this many calls are running. */
+    private readonly maxRunning = Infinity,
   ) {
     this.#window = new Window({ calls: limit ?? MIN_RUNNING_CALLS, bytes: Infinity });
   }
@@ -115,7 +117,7 @@ export class CallLimiter {
   }
 
   #admitNow(): void {
-    const wanted = this.#toAdmitCount;
+    const wanted = Math.min(this.#toAdmitCount, this.maxRunning - this.running);
     this.#toAdmitCount = 0;
     if (this.contendedCount > 0 || !getRequestState(this.connection).hasRoom) return;
     // Admitted calls make their requests in a later event loop turn, and only then does `hasRoom`

@@ -244,6 +244,30 @@ export function findSteadyLoadProblems(kind: string, roundTripMs: number): Promi
 }
 
 /**
+ * Starts `count` calls of a kind at once, and a LINEARIZABLE put every 200 ms until they have ended.
+ * Returns the error codes of both.
+ */
+export function findErrorsBesideBurst(
+  kind: string,
+  count: number,
+  conditions: Conditions,
+): Promise<string[]> {
+  return withConditions(conditions, async (kv, sim, applyConditions) => {
+    const call = await (await prepareCalls(kv, sim, kind, count))(LONGEST_TIMEOUT_MS);
+    applyConditions();
+    let hasEnded = false;
+    const burst = collectErrorCodes(count, count, call).finally(() => (hasEnded = true));
+    const put = () => kv.put(`other/${sim.wallMs}`, 'v', { consistency: 'LINEARIZABLE' });
+    const calls = [burst];
+    while (!hasEnded) {
+      calls.push(collectErrorCodes(1, 1, put));
+      await sim.sleep(200);
+    }
+    return [...new Set((await Promise.all(calls)).flat())];
+  });
+}
+
+/**
  * Rule 4: a burst succeeds if the same calls, 64 at a time, need a third of the timeout. Returns
  * the error codes, and `retries` if the nodes rejected more than a tenth of the burst's scan pages.
  */

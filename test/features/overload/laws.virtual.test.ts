@@ -21,6 +21,7 @@ import { around } from '../transactions/interference.js';
 import {
   LEASE_MS,
   LOADS,
+  findErrorsBesideBurst,
   findSteadyLoadProblems,
   findLostLeases,
   findOvertakenCalls,
@@ -117,6 +118,11 @@ test('a saga keeps its lease while the commit of a step waits behind other calls
     await Promise.all(callers);
     expect(rivalSteps).toBe(0);
   }));
+
+test('a burst of sagas on slow nodes makes no other call time out', async () => {
+  const conditions = { capacity: 1_000, roundTripMs: 100 };
+  expect(await findErrorsBesideBurst('saga', 800, conditions)).toEqual([]);
+});
 
 test('a burst of 1,000 stream deletions with a dozen commits each succeeds', () =>
   withConditions({ capacity: 4_000 }, async (kv, _, applyConditions) => {
