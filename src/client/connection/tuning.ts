@@ -27,7 +27,8 @@ export const HEDGE_BATCH_SIZE = KEY_WINDOW.calls;
 export const RECENT_WRITE_SLOTS = 1_024;
 /**
  * A request that is waiting for unreachable replicas, while its node responds to others, stops
- * counting against `REQUEST_WINDOW` after this time. It is longer than a slow disk sync.
+ * counting against `REQUEST_WINDOW` after this time. It is longer than a slow disk sync. A node
+ * whose requests typically take this long, beyond the round trip, is busy (`call-limiter.ts`).
  */
 export const REQUEST_HOLD_MS = 250;
 

@@ -2,8 +2,10 @@
 // saga, and deletions of streams. If thousands began at once, each of their requests would wait
 // behind all the others, and time out.
 
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { Permit, Window } from '../../core/load/window.js';
 import type { Connection } from '../connection/connection.js';
+import { REQUEST_HOLD_MS } from '../connection/tuning.js';
 import { getRequestState } from '../requests/request-state.js';
 
 /**
@@ -16,8 +18,8 @@ export const MIN_RUNNING_CALLS = 64;
  * never rejected.
  *
  * The best number of permits depends on the round-trip time. So unless the application has set a
- * limit, {@link admitMore} lets further calls begin as long as the connection has room for their
- * requests.
+ * limit, {@link admitMore} lets further calls begin as long as requests do not have to wait, in the
+ * connection or at a node.
  */
 export class CallLimiter {
   /**
@@ -30,15 +32,11 @@ export class CallLimiter {
    */
   readonly #window: Window;
   #progressAtMs = -Infinity;
-  /** How many calls {@link admitMore} has been asked to admit, and has not admitted yet. */
-  #toAdmitCount = 0;
 
   constructor(
     private readonly connection: Connection,
     /** The application's own limit, if it has set one. */
     readonly limit?: number,
-    /** {@link admitMore} admits nothing while this many calls are running. */
-    private readonly maxRunning = Infinity,
   ) {
     this.#window = new Window({ calls: limit ?? MIN_RUNNING_CALLS, bytes: Infinity });
   }
@@ -106,24 +104,33 @@ export class CallLimiter {
   }
 
   /**
-   * Admits up to `count` waiting calls beyond the minimum, unless requests already have to wait. A
-   * running call should invoke this near its end, when its requests have shown whether they must
-   * wait.
+   * Admits two waiting calls beyond the minimum, unless the connection or a node is busy. A call
+   * invokes this once its requests have shown how loaded the cluster is, so the number of running
+   * calls grows gradually, as in TCP's slow start.
    */
-  admitMore(count = Infinity): void {
+  admitMore(): void {
     if (this.limit !== undefined || this.waiting === 0) return;
-    if (this.#toAdmitCount === 0) this.connection.timers.turn(() => this.#admitNow());
-    this.#toAdmitCount += count;
+    // The calls that go on at the same moment first make their next requests.
+    this.connection.timers.turn(() => {
+      const { connection } = this;
+      if (this.contendedCount > 0 || !getRequestState(connection).hasRoom) return;
+      if (hasBusyNode(connection)) return;
+      this.#window.admitFirst(connection.nowMs());
+      this.#window.admitFirst(connection.nowMs());
+    });
   }
+}
 
-  #admitNow(): void {
-    const wanted = Math.min(this.#toAdmitCount, this.maxRunning - this.running);
-    this.#toAdmitCount = 0;
-    if (this.contendedCount > 0 || !getRequestState(this.connection).hasRoom) return;
-    // Admitted calls make their requests in a later event loop turn, and only then does `hasRoom`
-    // reflect them. So admit a limited number now, and check again before admitting the rest.
-    const count = Math.min(wanted, MIN_RUNNING_CALLS);
-    for (let begun = 0; begun < count; begun++) this.#window.admitFirst(this.connection.nowMs());
-    if (wanted > count) this.admitMore(wanted - count);
-  }
+/**
+ * Whether commits or LINEARIZABLE requests are queuing at a node. The connection's windows cannot
+ * show that, because they hold more requests than slow nodes serve within a timeout.
+ */
+function hasBusyNode(connection: Connection): boolean {
+  const nowMs = connection.nowMs();
+  return connection.map.nodes.some(({ health: { responseTimes }, roundTrips }) =>
+    [responseTimes.commit, responseTimes.linear].some(
+      ({ typicalMs, lastResponseMs }) =>
+        nowMs - lastResponseMs < LONG_SILENCE_MS && typicalMs > roundTrips.minMs + REQUEST_HOLD_MS,
+    ),
+  );
 }

@@ -244,7 +244,7 @@ export function findSteadyLoadProblems(kind: string, roundTripMs: number): Promi
 }
 
 /**
- * Starts `count` calls of a kind at once, and a LINEARIZABLE put every 200 ms until they have ended.
+ * Starts `count` calls of a kind at once, and a transaction every 300 ms until they have ended.
  * Returns the error codes of both.
  */
 export function findErrorsBesideBurst(
@@ -253,15 +253,18 @@ export function findErrorsBesideBurst(
   conditions: Conditions,
 ): Promise<string[]> {
   return withConditions(conditions, async (kv, sim, applyConditions) => {
-    const call = await (await prepareCalls(kv, sim, kind, count))(LONGEST_TIMEOUT_MS);
+    const call = await (await prepareCalls(kv, sim, kind, count))();
     applyConditions();
     let hasEnded = false;
     const burst = collectErrorCodes(count, count, call).finally(() => (hasEnded = true));
-    const put = () => kv.put(`other/${sim.wallMs}`, 'v', { consistency: 'LINEARIZABLE' });
+    const update = () => {
+      const key = `other/${sim.wallMs}`;
+      return kv.transaction(async (tx) => tx.put(`${key}/copy`, (await tx.get(key)) ?? 'v'));
+    };
     const calls = [burst];
     while (!hasEnded) {
-      calls.push(collectErrorCodes(1, 1, put));
-      await sim.sleep(200);
+      calls.push(collectErrorCodes(1, 1, update));
+      await sim.sleep(300);
     }
     return [...new Set((await Promise.all(calls)).flat())];
   });

@@ -119,10 +119,16 @@ test('a saga keeps its lease while the commit of a step waits behind other calls
     expect(rivalSteps).toBe(0);
   }));
 
-test('a burst of sagas on slow nodes makes no other call time out', async () => {
-  const conditions = { capacity: 1_000, roundTripMs: 100 };
-  expect(await findErrorsBesideBurst('saga', 800, conditions)).toEqual([]);
-});
+test.each([
+  { kind: 'saga', count: 500 },
+  { kind: 'stream delete', count: 2_000 },
+])(
+  'on slow nodes, no call fails in a burst of $count calls of $kind, or beside it',
+  async ({ kind, count }) => {
+    const conditions = { capacity: 1_000, roundTripMs: 100 };
+    expect(await findErrorsBesideBurst(kind, count, conditions)).toEqual([]);
+  },
+);
 
 test('a burst of 1,000 stream deletions with a dozen commits each succeeds', () =>
   withConditions({ capacity: 4_000 }, async (kv, _, applyConditions) => {

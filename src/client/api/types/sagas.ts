@@ -68,9 +68,9 @@ export interface SagaOptions {
   /**
    * The maximum number of concurrent `run` calls on this object, 1 to 1,000,000. Additional calls
    * wait, or reject with OVERLOADED if they keep arriving faster than runs finish. It also limits
-   * the runs that each `resume` takes over, up to 1,024. Default: 64, and up to 256 while their
-   * requests do not have to wait. The default does not count runs that are waiting for a slow step,
-   * a retry or another process.
+   * the runs that each `resume` takes over, up to 1,024. Default: 64, and more while their requests
+   * do not have to wait. The default does not count runs that are waiting for a slow step, a retry
+   * or another process.
    */
   readonly concurrency?: number | undefined;
   /**

@@ -2,7 +2,6 @@
 // process starts or resumes it.
 
 import { KvError } from '../../../core/errors.js';
-import { COMMIT_WINDOW } from '../../../core/load/tuning.js';
 import { createOverloadedError } from '../../../core/load/wait-queue.js';
 import type { Permit } from '../../../core/load/window.js';
 import type { Connection } from '../../connection/connection.js';
@@ -23,10 +22,7 @@ export class RunLimiter {
     private readonly connection: Connection,
     concurrency: number | undefined,
   ) {
-    // A run is one commit after another, so runs beyond the commit window would only wait, and
-    // renew their leases meanwhile. The window itself does not hold them back, because a slow
-    // commit frees its permit early.
-    this.#calls = new CallLimiter(connection, concurrency, /* maxRunning */ COMMIT_WINDOW.calls);
+    this.#calls = new CallLimiter(connection, concurrency);
   }
 
   /**

@@ -83,10 +83,7 @@ export class DeletionPermit {
     const cancelTimer = connection.timers.after(LONG_SILENCE_MS, release);
     try {
       const outcome = await this.request((retry) => commitItems(retry, items));
-      // Each commit admits two more deletions, so their number grows gradually, as in TCP's slow
-      // start. That keeps the nodes' queues short for other calls, and a waiting deletion does not
-      // time out.
-      getLimiter(connection).admitMore(2);
+      getLimiter(connection).admitMore();
       return outcome;
     } finally {
       cancelTimer();
