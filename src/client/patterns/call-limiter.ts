@@ -105,8 +105,8 @@ export class CallLimiter {
 
   /**
    * Admits two waiting calls beyond the minimum, unless the connection or a node is busy. A call
-   * invokes this once its requests have shown how loaded the cluster is, so the number of running
-   * calls grows gradually, as in TCP's slow start.
+   * invokes this when it has finished, so the number of running calls only doubles before their
+   * load shows, as in TCP's slow start.
    */
   admitMore(): void {
     if (this.limit !== undefined || this.waiting === 0) return;
@@ -122,8 +122,9 @@ export class CallLimiter {
 }
 
 /**
- * Whether commits or LINEARIZABLE requests are queuing at a node. The connection's windows cannot
- * show that, because they hold more requests than slow nodes serve within a timeout.
+ * Whether a node takes long for commits or LINEARIZABLE requests, because of load or of distant
+ * replicas. The connection's windows cannot show that, because they hold more requests than slow
+ * nodes serve within a timeout.
  */
 function hasBusyNode(connection: Connection): boolean {
   const nowMs = connection.nowMs();

@@ -1,6 +1,7 @@
 // Checks the four rules of "Where a call waits" in src/client/requests/README.md. Each `find…`
 // function runs a scenario in virtual time, and returns the violations of one rule.
 
+import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
 import type { ClientOperation } from '../../../src/client/requests/operation.js';
 import {
   RequestWindow,
@@ -175,9 +176,20 @@ export function findOvertakenCalls(roundTripMs: number): Promise<string[]> {
 
 const QUICK_STEPS = upTo(4).map((step) => ({ name: `${step}`, run() {} }));
 
-/** The kinds of calls that the compatibility tests use, plus two special cases of sagas. */
+/** The kinds of calls that the compatibility tests use, plus special cases of sagas and deletions. */
 const KINDS: CallKinds = {
   ...CALL_KINDS,
+  'stream delete of 20 commits': {
+    requests: 30,
+    needsOwnKey: true,
+    // Writes the stream's keys directly, which is much faster than appends.
+    prepare: (kv, key) =>
+      kv.putMany(upTo(20).map((n) => [`stream/${key}/#at/${formatSortable(n)}`, '{"events":[0]}'])),
+    open:
+      ({ kv }) =>
+      (key) =>
+        kv.stream(key).delete(),
+  },
   'saga whose steps do not wait': {
     requests: 20,
     open({ kv }) {
@@ -255,14 +267,14 @@ export function findErrorsBesideBurst(
   return withConditions(conditions, async (kv, sim, applyConditions) => {
     const call = await (await prepareCalls(kv, sim, kind, count))();
     applyConditions();
-    let hasEnded = false;
-    const burst = collectErrorCodes(count, count, call).finally(() => (hasEnded = true));
+    const done = new AbortController();
+    const burst = collectErrorCodes(count, count, call).finally(() => done.abort());
     const update = () => {
       const key = `other/${sim.wallMs}`;
       return kv.transaction(async (tx) => tx.put(`${key}/copy`, (await tx.get(key)) ?? 'v'));
     };
     const calls = [burst];
-    while (!hasEnded) {
+    while (!done.signal.aborted) {
       calls.push(collectErrorCodes(1, 1, update));
       await sim.sleep(300);
     }

@@ -122,6 +122,7 @@ test('a saga keeps its lease while the commit of a step waits behind other calls
 test.each([
   { kind: 'saga', count: 500 },
   { kind: 'stream delete', count: 2_000 },
+  { kind: 'stream delete of 20 commits', count: 300 },
 ])(
   'on slow nodes, no call fails in a burst of $count calls of $kind, or beside it',
   async ({ kind, count }) => {

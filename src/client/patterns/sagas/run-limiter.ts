@@ -102,7 +102,7 @@ export class RunPermit {
     this.calls.onProgress();
   }
 
-  /** Lets more runs begin, if the connection has room for them. */
+  /** Lets more runs begin, unless the connection or a node is busy. */
   onFinished(): void {
     this.calls.admitMore();
   }

@@ -82,13 +82,16 @@ export class DeletionPermit {
     // A slow commit frees its permit early, so that it does not hold up commits of other keys.
     const cancelTimer = connection.timers.after(LONG_SILENCE_MS, release);
     try {
-      const outcome = await this.request((retry) => commitItems(retry, items));
-      getLimiter(connection).admitMore();
-      return outcome;
+      return await this.request((retry) => commitItems(retry, items));
     } finally {
       cancelTimer();
       release();
     }
+  }
+
+  /** Lets more deletions begin, unless the connection or a node is busy. */
+  onFinished(): void {
+    getLimiter(this.connection).admitMore();
   }
 
   release(): void {

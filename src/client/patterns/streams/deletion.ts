@@ -64,6 +64,7 @@ export class Deletion {
     try {
       for (let isDone = false; !isDone;)
         isDone = await runLinearizable(viewOf(keys), { signal }, step);
+      permit?.onFinished();
     } catch (error) {
       if (!this.#hasWritten) throw error;
       throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');
