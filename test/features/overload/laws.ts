@@ -179,12 +179,12 @@ const QUICK_STEPS = upTo(4).map((step) => ({ name: `${step}`, run() {} }));
 /** The kinds of calls that the compatibility tests use, plus special cases of sagas and deletions. */
 const KINDS: CallKinds = {
   ...CALL_KINDS,
-  'stream delete of 20 commits': {
-    requests: 30,
+  'stream delete of 50 commits': {
+    requests: 60,
     needsOwnKey: true,
     // Writes the stream's keys directly, which is much faster than appends.
     prepare: (kv, key) =>
-      kv.putMany(upTo(20).map((n) => [`stream/${key}/#at/${formatSortable(n)}`, '{"events":[0]}'])),
+      kv.putMany(upTo(50).map((n) => [`stream/${key}/#at/${formatSortable(n)}`, '{"events":[0]}'])),
     open:
       ({ kv }) =>
       (key) =>

@@ -120,13 +120,13 @@ test('a saga keeps its lease while the commit of a step waits behind other calls
   }));
 
 test.each([
-  { kind: 'saga', count: 500 },
-  { kind: 'stream delete', count: 2_000 },
-  { kind: 'stream delete of 20 commits', count: 300 },
+  { kind: 'saga', count: 500, capacity: 1_000 },
+  { kind: 'stream delete', count: 2_000, capacity: 1_000 },
+  { kind: 'stream delete of 50 commits', count: 200, capacity: 1_500 },
 ])(
   'on slow nodes, no call fails in a burst of $count calls of $kind, or beside it',
-  async ({ kind, count }) => {
-    const conditions = { capacity: 1_000, roundTripMs: 100 };
+  async ({ kind, count, capacity }) => {
+    const conditions = { capacity, roundTripMs: 100 };
     expect(await findErrorsBesideBurst(kind, count, conditions)).toEqual([]);
   },
 );

@@ -46,11 +46,11 @@ export class DeletionPermit {
   }
 
   /**
-   * How many requests may be sent at once, so that all deletions together fit in the connection's
-   * request window.
+   * How many requests may be sent at once, so that all deletions together leave half of the
+   * connection's request window to other calls.
    */
   get maxRequests(): number {
-    return Math.max(Math.floor(REQUEST_WINDOW.calls / getLimiter(this.connection).running), 1);
+    return Math.max(Math.floor(REQUEST_WINDOW.calls / 2 / getLimiter(this.connection).running), 1);
   }
 
   /**
