@@ -46,8 +46,8 @@ export class DeletionPermit {
   }
 
   /**
-   * How many requests may be sent at once, so that all deletions together leave half of the
-   * connection's request window to other calls.
+   * How many requests may be sent at once: at least one, and otherwise this deletion's share of
+   * half of the connection's request window. The other half is left to other calls.
    */
   get maxRequests(): number {
     return Math.max(Math.floor(REQUEST_WINDOW.calls / 2 / getLimiter(this.connection).running), 1);
