@@ -198,6 +198,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       callTimeoutMs: plan.callTimeoutMs ?? plan.timeoutMs,
       minVersion,
       skipsKeyOrder: true,
+      // The get has had its turn. Behind a backlog, it would time out and miss the write.
+      goesFirst: true,
     };
     const sink: ResultSink<R | undefined> = {
       onSuccess: (_, result) => this.done(result),

@@ -172,6 +172,11 @@ export abstract class ClientOperation<R = unknown>
     return this.isLinearWrite && !this.plan.keepsLease;
   }
 
+  /** Orders the requests that wait for a permit. */
+  get startedMs(): number {
+    return this.plan.goesFirst ? -Infinity : this.arrivedMs;
+  }
+
   /** Identifies a LINEARIZABLE write for `kv.outcome`. */
   get requestId(): string {
     const { key, version, kind } = this;

@@ -59,6 +59,8 @@ export interface RequestPlan extends CallOptions {
   readonly isStep: boolean;
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly skipsKeyOrder: boolean;
+  /** Whether the request gets the next free permit of the connection's request window. */
+  readonly goesFirst: boolean;
   /**
    * Whether the connection's calls come from separate callers, as in the HTTP gateway. No call then
    * waits for another, except that LINEARIZABLE puts and deletes of a key are still coalesced. Gets
@@ -99,6 +101,7 @@ const BASE_PLAN: RequestPlan = {
   isSessionRead: false,
   isStep: false,
   skipsKeyOrder: false,
+  goesFirst: false,
   isIndependent: false,
   latestWallMs: undefined,
   callTimeoutMs: undefined,
@@ -174,6 +177,7 @@ export function planRequest(
     isSessionRead: base.isSessionRead,
     isStep: base.isStep,
     skipsKeyOrder: false,
+    goesFirst: false,
     isIndependent: base.isIndependent,
     latestWallMs: undefined,
     callTimeoutMs: undefined,

@@ -9,6 +9,7 @@
 
 import { describe, expect, test } from 'vitest';
 import { WritePhases } from '../../../cli/gateway/write-phases.js';
+import { REQUEST_WINDOW } from '../../../src/client/connection/tuning.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { LONG_SILENCE_MS } from '../../../src/core/load/tuning.js';
 import { KeyOrder, type OrderedWrite } from '../../../src/client/requests/ordering/key-order.js';
@@ -108,6 +109,19 @@ describe('a read', () => {
       const reading = kv.get('k');
       cluster.script = [{ kind: 'refuse', code: 'REFUSED', outcome: 'none' }];
       expect(await reading).toMatch(/^on /);
+    }));
+
+  test('that must read again does not miss its write behind a backlog of later calls', () =>
+    withFakeCluster(async (kv, cluster) => {
+      cluster.script = [SLOW, { kind: 'serve' }];
+      void kv.put('k', 'v');
+      // Only a node can provide a receipt, so the get cannot use the put's own record.
+      const reading = kv.getEntry('k', { consistency: 'ONE', receipt: true });
+      for (const node of cluster.nodes) node.behavior = { kind: 'serve', delayMs: 100 };
+      // These fill the request window four times, which outlasts the timeout of the second read.
+      const backlog = upTo(4 * REQUEST_WINDOW.calls).map((n) => kv.get(`other/${n}`));
+      expect(await reading).toMatchObject({ value: 'v' });
+      await Promise.all(backlog);
     }));
 
   test('waits for no write that began after it', () =>
