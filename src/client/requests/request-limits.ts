@@ -10,7 +10,8 @@ import { HedgeThrottle } from './hedge-throttle.js';
  */
 export class RequestLimits {
   /**
-   * Limits the requests in flight. Grants its permits in the order in which the requests were made.
+   * Limits the requests in flight. Grants its permits in the order in which the requests were made,
+   * but first to gets that must read again.
    */
   readonly permits = new Window(REQUEST_WINDOW, OldestFirstQueue);
   readonly retries = new RetryBudget();

@@ -59,7 +59,7 @@ export interface RequestPlan extends CallOptions {
   readonly isStep: boolean;
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
   readonly skipsKeyOrder: boolean;
-  /** Whether the request gets the next free permit of the connection's request window. */
+  /** Whether the request goes ahead of the others that wait for a permit. */
   readonly goesFirst: boolean;
   /**
    * Whether the connection's calls come from separate callers, as in the HTTP gateway. No call then

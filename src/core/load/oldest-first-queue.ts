@@ -76,5 +76,6 @@ export class OldestFirstQueue<T extends Waiter> extends SheddingQueue<T> {
 }
 
 function isBefore(a: Entry<Waiter>, b: Entry<Waiter>): boolean {
+  // Two infinite times give NaN, which also counts as a tie.
   return (a.startedMs - b.startedMs || a.sequence - b.sequence) < 0;
 }

@@ -67,7 +67,7 @@ describe('a call of one request never waits for a permit behind a later request'
   test('with the planted defect that all requests of an older call go first, a get is overtaken', async () => {
     around(RequestWindow, 'acquirePermit', (acquirePermit, [request, nowMs]) => {
       const startedMs = request.deadlineMs - (request.callTimeoutMs ?? 0);
-      acquirePermit(Object.assign(request, { startedMs }), nowMs);
+      acquirePermit(Object.defineProperty(request, 'startedMs', { value: startedMs }), nowMs);
     });
     expect(await findOvertakenCalls(/* roundTripMs */ 0)).toContain('get');
   });
