@@ -201,6 +201,8 @@ test.skipIf(!canMount)(
     );
     const put = () => client.put(bytes('k'), bytes('v'.repeat(100_000)));
     await expect(put()).rejects.toMatchObject({ code: 'NO_QUORUM' });
+    // The node now shrinks its ballast and reopens the store, which refuses reads for a moment.
+    await eventually('it has reopened the store', () => /has been reopened/.test(log()));
     await expect(client.get(bytes('before'))).resolves.toMatchObject({ found: true });
     rmSync(join(inside, 'filler'));
     await eventually('it writes again', () =>
@@ -209,7 +211,6 @@ test.skipIf(!canMount)(
         () => false,
       ),
     );
-    await eventually('its log is whole', () => /has been reopened/.test(log()));
     for (const line of log().trimEnd().split('\n')) JSON.parse(line);
   },
 );
