@@ -47,6 +47,7 @@ export interface CallDispatcherOptions extends Pick<
  */
 export class CallDispatcher implements CallSource {
   peerNodeId = '';
+  olderPeerFeatures: readonly string[] | undefined;
   /** The calls that have not completed. */
   readonly #calls = new CallsById<ServerCallEntry>();
   /**

@@ -22,7 +22,7 @@ export interface ChannelHost {
    * Validates the client's handshake message. Returns the welcome, or the error that ends the
    * stream.
    */
-  greet(hello: v1.Hello): v1.Welcome.$Properties | KvError;
+  greet(hello: v1.Hello, channel: CallSource): v1.Welcome.$Properties | KvError;
   /**
    * Starts a call. The host must then call exactly one of `channel.respond` and
    * `channel.respondSuccess` with the call's id. Returns a handle if the call can be cancelled.
@@ -37,6 +37,12 @@ export interface ChannelHost {
 export interface CallSource {
   /** The id of the node at the other end, or empty for an SDK. */
   readonly peerNodeId: string;
+  /**
+   * The features of that node, if it supports fewer than this one. The host sets them in `greet`.
+   * They belong to the channel, because a node's processes before and after an upgrade can both have
+   * one.
+   */
+  olderPeerFeatures: readonly string[] | undefined;
   /**
    * Sends the response with the others of this event loop turn. Does nothing if the call has ended.
    */

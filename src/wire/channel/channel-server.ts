@@ -140,7 +140,7 @@ export class ServerChannel {
   /** Opens the channel, or aborts it. */
   #greet(hello: v1.Hello | null): void {
     if (!hello) return this.#abortForField('hello', 'the first frame of a channel must carry it');
-    const welcome = this.host.greet(hello);
+    const welcome = this.host.greet(hello, this.#dispatcher);
     if (welcome instanceof Error) return this.#abort(welcome);
     this.#state = 'open';
     this.#dispatcher.peerNodeId = hello.nodeId;

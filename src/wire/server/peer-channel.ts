@@ -97,8 +97,6 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   readonly keyGroups: boolean;
   readonly sender: SenderState;
   readonly #replica: Peer;
-  /** The features of each peer that supports fewer than this node does. Usually empty. */
-  readonly #olderPeerFeatures = new Map<string, readonly string[]>();
 
   constructor(readonly options: PeerChannelOptions) {
     super(options);
@@ -110,13 +108,16 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /** Handles the peer's handshake. Returns the response, or the error that ends the channel. */
-  greet(hello: v1.Hello): v1.Welcome.$Properties | KvError {
+  greet(hello: v1.Hello, channel: CallSource): v1.Welcome.$Properties | KvError {
     const welcome = this.options.welcome();
     const refusal =
       this.options.guard.checkNodeId('Peer.Channel', hello.nodeId) ??
       checkHello(hello, this.nodeId, welcome) ??
       this.#admitPeer(hello, welcome);
     if (refusal !== undefined) return refusal;
+    // In a handshake, `knows` lists the features that the sender supports.
+    if (listMissing(hello.knows, welcome.knows ?? []).length > 0)
+      channel.olderPeerFeatures = hello.knows;
     // The peer is evidently running, so this node's own link to it can skip its reconnect backoff.
     this.options.links?.find(({ nodeId }) => nodeId === hello.nodeId)?.reconnectNow();
     return welcomeToWire(welcome, this.options.release);
@@ -127,7 +128,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     // `CALL_ASK` carries a background RPC. `#handleRpc` checks whether non-members may make it.
     const isOpenToNonMembers =
       call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
-    const tooOld = this.#olderPeerFeatures.size > 0 ? this.#tooOldReason(channel) : undefined;
+    const tooOld = this.#tooOldReason(channel);
     if (this.options.faults.dropsFrom(channel.peerNodeId)) channel.simulateLoss(call.id);
     else if (tooOld !== undefined) this.refuse(channel, call, new KvError('INCOMPATIBLE', tooOld));
     else if (!isOpenToNonMembers && this.#isNonMember(channel))
@@ -181,10 +182,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     return !this.options.isListed(peerNodeId);
   }
 
-  /**
-   * Checks that the peer is a member, or a node that may ask to join, and updates
-   * `#olderPeerFeatures`. In a handshake, `knows` lists the features that the sender supports.
-   */
+  /** Checks that the peer is a member, or a node that may ask to join. */
   #admitPeer(hello: v1.Hello, welcome: Welcome): KvError | undefined {
     const { nodeId } = hello;
     if (nodeId === this.nodeId) {
@@ -194,12 +192,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     // A node can join only if its release supports membership changes.
     const mayJoin = nodeId !== '' && hello.knows.includes(MEMBER_LIST_FEATURE);
     const namesCluster = hello.clusterId !== '';
-    if (namesCluster && (mayJoin || idsOf(welcome.members).includes(nodeId))) {
-      const hasAllOurFeatures = listMissing(hello.knows, welcome.knows ?? []).length === 0;
-      if (hasAllOurFeatures) this.#olderPeerFeatures.delete(nodeId);
-      else this.#olderPeerFeatures.set(nodeId, hello.knows);
-      return undefined;
-    }
+    if (namesCluster && (mayJoin || idsOf(welcome.members).includes(nodeId))) return undefined;
     const who = nodeId === '' ? 'a client' : `node ${nodeId}`;
     const message = `${who} is not a member of cluster "${welcome.clusterName}", and only members use this channel`;
     return new KvError('WRONG_CLUSTER', message, { node: this.nodeId });
@@ -210,9 +203,8 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    * enough: while n2 is declared dead, the others may finalize an upgrade. The old channel of n2
    * may still be open, although n2 lacks features that are now required.
    */
-  #tooOldReason({ peerNodeId }: CallSource): string | undefined {
-    const peerFeatures = this.#olderPeerFeatures.get(peerNodeId);
-    return peerFeatures && explainTooOld(peerNodeId, peerFeatures, this.options.needs());
+  #tooOldReason({ peerNodeId, olderPeerFeatures }: CallSource): string | undefined {
+    return olderPeerFeatures && explainTooOld(peerNodeId, olderPeerFeatures, this.options.needs());
   }
 
   /** Stores a record that comes from another replica. `fence` is that replica's horizon. */

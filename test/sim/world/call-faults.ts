@@ -25,7 +25,7 @@ export function withCallFaults(
   return {
     nodeId: host.nodeId,
     ...(host.sender && { sender: host.sender }),
-    greet: (hello) => host.greet(hello),
+    greet: (hello, channel) => host.greet(hello, channel),
     start(call, channel) {
       if (network.drops()) {
         channel.simulateLoss(call.id);
@@ -68,6 +68,7 @@ function copyOf(call: v1.Call): v1.Call {
 
 class LossySource implements CallSource {
   readonly peerNodeId: string;
+  readonly olderPeerFeatures: CallSource['olderPeerFeatures'];
   readonly simulateLoss: CallSource['simulateLoss'];
   readonly logRefusal: CallSource['logRefusal'];
   /** By id. A call is kept only if its response will appear in the readable trace. */
@@ -80,6 +81,7 @@ class LossySource implements CallSource {
     private readonly process: SimProcess,
   ) {
     this.peerNodeId = channel.peerNodeId;
+    this.olderPeerFeatures = channel.olderPeerFeatures;
     this.simulateLoss = channel.simulateLoss.bind(channel);
     this.logRefusal = channel.logRefusal.bind(channel);
   }

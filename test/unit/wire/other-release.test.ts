@@ -101,3 +101,21 @@ test('finalizing shuts out earlier nodes, also on open channels, and no clients'
   greet(sdk);
   expect(await answerTo(sdk, PING)).toBe('ok');
 });
+
+test.each(['earlier', 'later'])(
+  'each channel of a node counts with its own release, if the %s one says hello last',
+  async (last) => {
+    const open = async (hello: v1.Hello.$Properties): Promise<RawChannel> => {
+      const channel = peerThatSays(hello);
+      expect(await answerTo(channel, PING)).toBe('ok');
+      return channel;
+    };
+    // The hello of a process that has ended can arrive after that of its upgraded successor.
+    const first = await open(last === 'earlier' ? {} : { knows: [] });
+    const second = await open(last === 'earlier' ? { knows: [] } : {});
+    const [earlier, later] = last === 'earlier' ? [second, first] : [first, second];
+    needs.push('finalize');
+    expect(await answerTo(later, PING)).toBe('ok');
+    expect(await answerTo(earlier, PING)).toBe('INCOMPATIBLE, none');
+  },
+);
