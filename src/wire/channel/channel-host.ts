@@ -38,9 +38,8 @@ export interface CallSource {
   /** The id of the node at the other end, or empty for an SDK. */
   readonly peerNodeId: string;
   /**
-   * The features of that node, if it supports fewer than this one. The host sets them in `greet`.
-   * They belong to the channel, because a node's processes before and after an upgrade can both have
-   * one.
+   * The features of that node, if it lacks one of this node's. The host sets them in `greet`. They
+   * belong to the channel, because a node's old and upgraded processes can each have one open.
    */
   olderPeerFeatures: readonly string[] | undefined;
   /**

@@ -103,7 +103,7 @@ test('finalizing shuts out earlier nodes, also on open channels, and no clients'
 });
 
 test.each(['earlier', 'later'])(
-  'each channel of a node counts with its own release, if the %s one says hello last',
+  'each channel is judged by its own release, if the %s release says hello last',
   async (last) => {
     const open = async (hello: v1.Hello.$Properties): Promise<RawChannel> => {
       const channel = peerThatSays(hello);
