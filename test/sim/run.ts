@@ -270,6 +270,10 @@ async function runPhases(
     ),
   );
   if (shape.endsWithRescue) {
+    // The only survivor may have just joined, and an SDK learns of it only from the other members.
+    await until(world, 'the watchers know every member', CONVERGE_WITHIN_MS, () =>
+      watchers.every((watcher) => world.members.nodes.every(({ id }) => watcher.knowsMember(id))),
+    );
     await untilSettled(world);
     await untilEqual(world);
     if (await rescue(world)) counts['rescue'] = 1;

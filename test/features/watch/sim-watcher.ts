@@ -96,6 +96,11 @@ export class SimWatcher implements WatchLog {
     });
   }
 
+  /** Whether the watcher's connection has learned of this member. */
+  knowsMember(id: string): boolean {
+    return this.#kv.cluster().members.some((member) => member.id === id);
+  }
+
   /**
    * Call this after the last write. It scans the prefix, for comparison with the events, and waits
    * until the watch has a later resolved timestamp.
