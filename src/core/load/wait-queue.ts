@@ -15,7 +15,7 @@ export interface Waiter {
   readonly deadlineMs: number;
   /** When the call began to wait for anything, if that was before it arrived at this queue. */
   readonly startedMs?: number;
-  /** The timeout of the application's whole call. Only {@link SheddingQueue.rejects} needs it. */
+  /** The timeout of the application's whole call, if this may be only one step of it. */
   readonly callTimeoutMs?: number;
   /** Called when the call has been shed: it was removed from its queue, and will not be served. */
   refuse(): void;
@@ -104,7 +104,10 @@ export abstract class SheddingQueue<T extends Waiter> {
     for (let call = this.first; call !== undefined; call = this.first) {
       const isOverloaded = this.#growingIntervals >= OVERLOAD_INTERVALS;
       if (!isOverloaded) return;
-      if (nowMs - call.arrivedMs <= MAX_WAIT_FRACTION * (call.deadlineMs - call.arrivedMs)) return;
+      // A late step has little time left. Judging it by that would shed the calls that are nearly
+      // done, while the queue is still short enough for all others.
+      const timeoutMs = Math.max(call.deadlineMs - call.arrivedMs, call.callTimeoutMs ?? 0);
+      if (nowMs - call.arrivedMs <= MAX_WAIT_FRACTION * timeoutMs) return;
       this.delete(call);
       this.#hasShedInInterval = true;
       this.#shedTimeoutMs = Math.max(this.#shedTimeoutMs, call.callTimeoutMs ?? 0);

@@ -131,6 +131,19 @@ test.each([
   },
 );
 
+test('a transaction is not shed while its requests wait for less than a quarter of its timeout', () =>
+  withConditions({ capacity: 3_000 }, async (kv, sim, applyConditions) => {
+    applyConditions();
+    // The puts overload the request window, where a request waits for up to a second.
+    const flood = callAtRate(sim, [kv], 5_000, 3.2, (_, n) => kv.put(`${n}`, 'v'));
+    // A quarter of the remaining time is only 0.7 s when the read begins.
+    await kv.transaction(async (tx) => {
+      await sim.sleep(2_200);
+      await tx.get('key');
+    });
+    expect((await flood).filter(({ error }) => error)).toEqual([]);
+  }));
+
 test('a burst of 1,000 stream deletions with a dozen commits each succeeds', () =>
   withConditions({ capacity: 4_000 }, async (kv, _, applyConditions) => {
     const streams = upTo(1_000).map((n) => kv.stream(`${n}`));
