@@ -229,8 +229,10 @@ export class Stage implements Chained<Stage> {
       this.#vote = this.#isCommittedBy(decisionRecord) ? 'committed' : 'aborted';
       this.wake();
     } else if (isThorough() && this.#decision !== undefined) {
+      // A recovery that outlasts the release may find that tombstone GC has dropped the decision.
+      const isForgotten = decodeDecision(this.key, decisionRecord)?.kind === 'forgotten';
       invariant(
-        this.isCommitted === this.#isCommittedBy(decisionRecord),
+        isForgotten || this.isCommitted === this.#isCommittedBy(decisionRecord),
         'a stage would be both committed and aborted',
       );
     }

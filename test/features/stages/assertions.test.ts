@@ -13,9 +13,11 @@
 
 import { expect, test, vi } from 'vitest';
 import { StageVotes } from '../../../src/coordinator/transactions/stages/stage-votes.js';
+import { ZERO_VERSION } from '../../../src/core/records/version.js';
+import { ABORTED, encodeDecision, type Decision } from '../../../src/core/transactions/decision.js';
 import { RecordGroup } from '../../../src/replica/commit/record-group.js';
 import { StageGroup } from '../../../src/replica/stages/stage-group.js';
-import { StagedKey } from '../../../src/replica/stages/stage.js';
+import { Stage, StagedKey } from '../../../src/replica/stages/stage.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { letDefectPassAssertions, takeFailedAssertions } from '../../support/assertions.js';
 import { around } from '../transactions/interference.js';
@@ -75,5 +77,29 @@ test.each(Object.entries(DEFECTS))(
       await commit(sim, 'n1', update, { deadlineMs: sim.deadlineOn('n1', 100) });
       await sim.sleep(RELEASE_MS);
       expect(takeFailedAssertions()).toContain(message);
+    }),
+);
+
+// A slow recovery can end after the release, when tombstone GC has already dropped the decision.
+test.each<{ decision: Decision; failed: string[] }>([
+  { decision: ABORTED, failed: ['a stage would be both committed and aborted'] },
+  { decision: { kind: 'forgotten', horizon: ZERO_VERSION }, failed: [] },
+])(
+  'a committed stage that then learns the decision $decision.kind fails these assertions: $failed',
+  ({ decision, failed }) =>
+    onNodes('abc', async (sim) => {
+      const update = await setUpUpdate(sim);
+      const stages: Stage[] = [];
+      around(Stage, 'learn', (learn, [record], stage) => {
+        stages.push(stage);
+        learn(record);
+      });
+      await commit(sim, 'n1', update);
+      await sim.sleep(RELEASE_MS);
+      letDefectPassAssertions();
+      const stage = stages[0] as Stage;
+      stage.learn(encodeDecision(stage.key, decision, ZERO_VERSION, ZERO_VERSION));
+      expect(takeFailedAssertions()).toEqual(failed);
+      expect(stage.isCommitted).toBe(true);
     }),
 );
