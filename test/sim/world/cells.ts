@@ -63,9 +63,6 @@ export async function rescue(world: World): Promise<boolean> {
     node?.replica.features.report.final.includes(MEMBER_LIST_FEATURE),
   );
   if (lost.length === 0 || !mayChange) return false;
-  // A replica can list a key as damaged although its disk is intact again. It needs the other
-  // replicas to clear that, so the rescue would wait for an operator.
-  if (world.isAbstaining()) return false;
   for (const machine of members.nodes) if (lost.includes(machine.id)) machine.crash(true);
   await kernel.sleep(NOTICED_MS);
   const { node, clock } = stream.pick(members.nodes.filter(({ id }) => !lost.includes(id)));

@@ -426,8 +426,14 @@ export class World {
    * Describes how the disks still differ. Empty if all replicas are equal and no hints are left.
    */
   disagreement(): string {
+    // A replica can list a key as damaged although its disk is intact again.
+    const listed = this.members.nodes
+      .flatMap(({ node }) => node?.replica.corruptKeys ?? [])
+      .map(({ key }) => Buffer.from(key).toString());
     // A record of which there is no other copy stays as it is.
-    const damaged = [...this.damagedKeys()].filter((key) => this.replicasOf(key).length > 1);
+    const damaged = [...new Set([...this.damagedKeys(), ...listed])].filter(
+      (key) => this.replicasOf(key).length > 1,
+    );
     if (damaged.length > 0) return `damaged: ${damaged.join(' ')}`;
     const keys = [...this.shape.keys, ...TRANSFER_KEYS, ...CALLBACK_KEYS];
     const [unequal] = checkEqual({ ...this.evidence(), keys });
