@@ -134,7 +134,7 @@ test.each([
 test('a transaction is not shed while its requests wait for less than a quarter of its timeout', () =>
   withConditions({ capacity: 3_000 }, async (kv, sim, applyConditions) => {
     applyConditions();
-    // The puts overload the request window, where a request waits for up to a second.
+    // The puts overload the request window, where the read waits for about 0.8 s.
     const flood = callAtRate(sim, [kv], 5_000, 3.2, (_, n) => kv.put(`${n}`, 'v'));
     // A quarter of the remaining time is only 0.7 s when the read begins.
     await kv.transaction(async (tx) => {
