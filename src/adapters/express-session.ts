@@ -15,7 +15,7 @@ import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
-import { listOptions, reportUnknown } from '../client/api/unknown-options.js';
+import { listOptions, checkNames } from '../client/api/unknown-options.js';
 
 export interface SessionStoreOptions {
   /** The key prefix for sessions. Default: `sess/`. */
@@ -60,13 +60,7 @@ export function quorateStore<Store extends object>(
   options: SessionStoreOptions = {},
 ): Store {
   checkKv(kv);
-  // Reports misspelled options.
-  reportUnknown(
-    kv,
-    'quorateStore',
-    listOptions<SessionStoreOptions>()(['prefix', 'ttlMs']),
-    options,
-  );
+  checkNames('quorateStore', listOptions<SessionStoreOptions>()(['prefix', 'ttlMs']), options);
   const { prefix = 'sess/', ttlMs = DAY_MS } = options;
   if (typeof library?.Store !== 'function') {
     throw invalidArgument('library', 'must be express-session, as in quorateStore(session, kv)');
@@ -83,7 +77,7 @@ export function quorateStore<Store extends object>(
   const { connection } = viewOf(sessions);
   const set = async (id: string, data: SessionData): Promise<unknown> => {
     const { ttlOption } = computeLifetime(data, ttlMs);
-    const encoded = encodeJson(data, connection.strict);
+    const encoded = encodeJson(data);
     return order.write([id], () =>
       ttlOption ? bytes.put(id, encoded, ttlOption) : bytes.delete(id),
     );
@@ -93,7 +87,7 @@ export function quorateStore<Store extends object>(
   const touch = async (id: string, data: SessionData): Promise<void> => {
     const { cookieRemainingMs, storageMarginMs, ttlOption } = computeLifetime(data, ttlMs);
     const cookieExpiresAtMs = connection.wallMs() + cookieRemainingMs;
-    const renewed = cloneJson(data.cookie ? { cookie: data.cookie } : {}, connection.strict);
+    const renewed = cloneJson(data.cookie ? { cookie: data.cookie } : {});
     const renew = async (): Promise<unknown> => {
       if (ttlOption === undefined) return sessions.delete(id);
       const found = await sessions.getEntry(id);

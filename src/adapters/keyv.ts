@@ -13,11 +13,11 @@ import { json } from '../client/api/codecs/json.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { BatchResult } from '../client/api/types/options.js';
 import { encodeJson } from '../client/api/entry.js';
-import { allowWhileClosing, viewOf } from '../client/keys/view.js';
+import { allowWhileClosing } from '../client/keys/view.js';
 import { CallOrder, throwPartialClear } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
-import { listOptions, reportUnknown } from '../client/api/unknown-options.js';
+import { listOptions, checkNames } from '../client/api/unknown-options.js';
 
 export interface KeyvStoreOptions {
   /** The prefix for all keys that the adapter stores. Default: `keyv/`. */
@@ -46,8 +46,6 @@ export class KeyvQuorate {
   /** Set by keyv. */
   namespace?: string | undefined;
   readonly #root: Kv<Uint8Array>;
-  /** The connection's `strict` option, which the JSON encoder needs. */
-  readonly #strict: boolean;
   #views: NamespaceViews | undefined;
   #isKeyv6 = false;
   /**
@@ -58,10 +56,9 @@ export class KeyvQuorate {
 
   constructor(kv: Pick<Kv<unknown>, 'withCodec'>, options: KeyvStoreOptions = {}) {
     checkKv(kv);
-    reportUnknown(kv, 'KeyvQuorate', listOptions<KeyvStoreOptions>()(['prefix']), options);
+    checkNames('KeyvQuorate', listOptions<KeyvStoreOptions>()(['prefix']), options);
     const { prefix = 'keyv/' } = options;
     this.#root = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(prefix);
-    this.#strict = viewOf(this.#root).connection.strict;
   }
 
   /**
@@ -93,7 +90,7 @@ export class KeyvQuorate {
 
   async set(key: string, value: unknown, ttlMs?: number): Promise<boolean> {
     const { bytes, order } = this.#namespaceViews();
-    const encoded = encodeJson(value, this.#strict);
+    const encoded = encodeJson(value);
     await order.write([key], () => bytes.put(key, encoded, ttlMs ? toTtlOption(ttlMs) : undefined));
     return true;
   }
@@ -182,7 +179,7 @@ export class KeyvQuorate {
     const puts = entries.map(({ key, value, ttl }) => ({
       type: 'put' as const,
       key,
-      value: encodeJson(value, this.#strict),
+      value: encodeJson(value),
       ...(ttl ? toTtlOption(ttl) : {}),
     }));
     const keys = entries.map(({ key }) => key);

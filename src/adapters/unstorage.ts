@@ -13,7 +13,7 @@ import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
 import { toTtlOption } from './ttl-option.js';
-import { listOptions, reportUnknown } from '../client/api/unknown-options.js';
+import { listOptions, checkNames } from '../client/api/unknown-options.js';
 
 interface Expiry {
   /** The time to live of an item, in seconds. Default: no expiry. */
@@ -44,14 +44,13 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
  */
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
-  reportUnknown(kv, 'quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
+  checkNames('quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
   // A call that has begun must be able to finish its requests during `kv.close()`.
   const bytes = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(
     options.prefix ?? 'unstorage/',
   );
   // Keeps the calls on each key in the order in which the application made them.
   const order = new CallOrder(bytes);
-  const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
   const get = async (key: string): Promise<NodeBuffer | null> => {
     const value = await order.read([key], () => bytes.get(key));
@@ -68,7 +67,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
         put(new Uint8Array(await (value as Blob).arrayBuffer())),
       );
     } else {
-      const stored = encodeItem(value, strict);
+      const stored = encodeItem(value);
       await order.write([key], () => put(stored));
     }
   };
@@ -174,9 +173,9 @@ export default function mountDriver(
  * Encodes a value for storage: text as UTF-8, binary data as is, and anything else as JSON. Binary
  * data is copied, because the caller may modify it while the put waits.
  */
-function encodeItem(value: unknown, strict: boolean): Uint8Array {
+function encodeItem(value: unknown): Uint8Array {
   if (typeof value === 'string') return textCodec.encode(value);
   if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer).slice();
-  if (!ArrayBuffer.isView(value)) return encodeJson(value, strict);
+  if (!ArrayBuffer.isView(value)) return encodeJson(value);
   return new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice();
 }

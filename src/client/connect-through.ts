@@ -2,7 +2,7 @@
 // network passed in as `ports`. connect.ts passes the real ones; tests and simulations pass fakes.
 
 import { NO_BYTES } from '../core/bytes.js';
-import { checkFlag, checkObject, checkSignal, checkTimeout } from './api/checks.js';
+import { checkObject, checkSignal, checkTimeout } from './api/checks.js';
 import { textCodec, type Codec } from './api/codecs/codec.js';
 import { throwIfCancelled } from '../core/signals.js';
 import { parseEndpoints } from './connection/discovery/endpoints.js';
@@ -14,7 +14,7 @@ import type { ClientOptions, ConnectOptions } from './api/types/options.js';
 import { BASE_PROFILE, applyDefaults } from './requests/request-plan.js';
 import { Connection, type ClientPorts } from './connection/connection.js';
 import { Tracing } from './connection/tracing.js';
-import { checkDefaults, DEFAULTS, listOptions } from './api/unknown-options.js';
+import { checkDefaults, checkStrict, DEFAULTS, listOptions } from './api/unknown-options.js';
 
 // The option names that the two functions accept.
 const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
@@ -39,8 +39,7 @@ export async function connectThrough<V = string>(
   defaultEndpoints?: string,
 ): Promise<Kv<V>> {
   const connectOptions = toConnectOptions(options);
-  // The first argument supplies `strict`, which makes an unknown option an error.
-  checkDefaults(connectOptions, 'connect', CONNECT_OPTIONS, connectOptions);
+  checkDefaults('connect', CONNECT_OPTIONS, connectOptions);
   const { signal, connectTimeoutMs } = connectOptions;
   const kv = buildClient(connectOptions, ports, defaultEndpoints);
   const timeoutMs = checkTimeout(
@@ -63,7 +62,7 @@ export function createClientThrough<V = string>(
   ports: ClientPorts,
   defaultEndpoints?: string,
 ): Kv<V> {
-  checkDefaults(options, 'createClient', CREATE_CLIENT_OPTIONS, options);
+  checkDefaults('createClient', CREATE_CLIENT_OPTIONS, options);
   return buildClient(options, ports, defaultEndpoints);
 }
 
@@ -72,7 +71,7 @@ function buildClient<V>(
   ports: ClientPorts,
   defaultEndpoints: string | undefined,
 ): Kv<V> {
-  const { strict = false } = options;
+  checkStrict(options.strict);
   const endpoints = parseEndpoints(options.endpoints ?? defaultEndpoints);
   const profile = applyDefaults(BASE_PROFILE, options);
   const codec = checkCodec(options.codec ?? (textCodec as unknown as Codec<V>));
@@ -80,7 +79,7 @@ function buildClient<V>(
     options.trace === undefined
       ? undefined
       : new Tracing(options.trace, { nowMs: () => ports.clock.monotonicMs() });
-  const connection = new Connection(ports, endpoints, tracing, checkFlag('strict', strict));
+  const connection = new Connection(ports, endpoints, tracing);
   return new View(connection, /* prefix */ NO_BYTES, codec, profile, Keyspace).toKv();
 }
 

@@ -6,7 +6,6 @@ import { createGrpcLinker } from '../wire/links/node-link.js';
 import { parseMemberEndpoints } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
 import { typeOf, type Codec, type JsonCodec } from './api/codecs/codec.js';
-import { warnOfSecondArgument } from './api/unknown-options.js';
 import { connectThrough, createClientThrough, toConnectOptions } from './connect-through.js';
 import type { ClientPorts } from './connection/connection.js';
 import type { JsonKv, Kv } from './api/types/kv.js';
@@ -36,9 +35,9 @@ export function connect(options: ConnectOptions<unknown> & { codec: JsonCodec })
 export function connect<V>(options: ConnectOptions<V> & { codec: Codec<V> }): Promise<Kv<V>>;
 export async function connect<V>(
   options: string | readonly string[] | ConnectOptions<V> = {},
-  extra?: unknown,
+  ...extra: unknown[]
 ): Promise<Kv<V> | Kv<string>> {
-  warnOfSecondArgument('connect', extra);
+  checkOneArgument('connect', options, extra);
   const connectOptions = toConnectOptions(options);
   return connectThrough(connectOptions, ...createSystemPorts(connectOptions));
 }
@@ -58,11 +57,18 @@ export function createClient(options: ClientOptions<unknown> & { codec: JsonCode
 export function createClient<V>(options: ClientOptions<V> & { codec: Codec<V> }): Kv<V>;
 export function createClient<V>(
   options: string | readonly string[] | ClientOptions<V> = {},
-  extra?: unknown,
+  ...extra: unknown[]
 ): Kv<V> | Kv<string> {
-  warnOfSecondArgument('createClient', extra);
+  checkOneArgument('createClient', options, extra);
   const connectOptions = toConnectOptions(options);
   return createClientThrough(connectOptions, ...createSystemPorts(connectOptions));
+}
+
+/** Throws for a second argument, except for the index and array of `addresses.map(connect)`. */
+function checkOneArgument(method: string, first: unknown, [second, third]: unknown[]): void {
+  const isMapCall = typeof second === 'number' && Array.isArray(third) && third[second] === first;
+  if (second === undefined || second === null || isMapCall) return;
+  throw invalidArgument(method, `takes one argument. Call ${method}({ endpoints, ...options }).`);
 }
 
 /**

@@ -75,7 +75,12 @@ import type {
   WatchOptions,
 } from './api/types/watches.js';
 import { Watch } from './keys/watch/watch.js';
-import { reportExtra } from './api/unknown-options.js';
+import {
+  checkNoExtra,
+  checkListenerOptions,
+  checkNothingAfter,
+  rejectIfExtra,
+} from './api/unknown-options.js';
 import { updateTogether, readTogether } from './transactions/multi-key-calls.js';
 
 type UpdateOne<V> = (current: V | undefined) => V | undefined;
@@ -85,8 +90,7 @@ type UpdateAll = (current: unknown[]) => readonly unknown[];
  * The implementation of the public {@link Kv} interface, where its methods are documented.
  * Each method passes its {@link View} to the layer that does the work.
  *
- * A parameter named `extra` exists only to warn JavaScript callers who pass options to a method
- * that takes none.
+ * A parameter named `extra` exists only to refuse a surplus argument from plain JavaScript.
  */
 export class Keyspace<V> implements Kv<V> {
   readonly #view: View<V>;
@@ -95,59 +99,73 @@ export class Keyspace<V> implements Kv<V> {
     this.#view = view;
   }
 
-  get(key: Key, options?: ReadOptions): Promise<V | undefined> {
-    return getKey(this.#view, 'get', key, options, this.#view.valueReader);
+  get(key: Key, options?: ReadOptions, extra?: unknown): Promise<V | undefined> {
+    return (
+      rejectIfExtra('get', extra) ?? getKey(this.#view, 'get', key, options, this.#view.valueReader)
+    );
   }
 
-  getEntry(key: Key, options?: ReadOptions): Promise<Entry<V> | undefined> {
-    return getKey(this.#view, 'getEntry', key, options, this.#view.entryReader);
+  getEntry(key: Key, options?: ReadOptions, extra?: unknown): Promise<Entry<V> | undefined> {
+    return (
+      rejectIfExtra('getEntry', extra) ??
+      getKey(this.#view, 'getEntry', key, options, this.#view.entryReader)
+    );
   }
 
-  put(key: Key, value: V, options?: PutOptions): Promise<Written> {
-    return putKey(this.#view, key, value, options);
+  put(key: Key, value: V, options?: PutOptions, extra?: unknown): Promise<Written> {
+    return rejectIfExtra('put', extra) ?? putKey(this.#view, key, value, options);
   }
 
-  delete(key: Key, options?: WriteOptions): Promise<Written> {
-    return deleteKey(this.#view, key, options);
+  delete(key: Key, options?: WriteOptions, extra?: unknown): Promise<Written> {
+    return rejectIfExtra('delete', extra) ?? deleteKey(this.#view, key, options);
   }
 
-  getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<(V | undefined)[]> {
-    return getMany(this.#view, keys, options);
+  getMany(keys: Iterable<Key>, options?: ReadOptions, extra?: unknown): Promise<(V | undefined)[]> {
+    return rejectIfExtra('getMany', extra) ?? getMany(this.#view, keys, options);
   }
 
   putMany(
     entries: Iterable<readonly [Key, V]>,
     options?: Omit<PutOptions, 'version'>,
+    extra?: unknown,
   ): Promise<Written[]> {
-    return putMany(this.#view, entries, options);
+    return rejectIfExtra('putMany', extra) ?? putMany(this.#view, entries, options);
   }
 
   batch(
     operations: readonly BatchOperation<V>[],
     options?: BatchOptions,
+    extra?: unknown,
   ): Promise<BatchResult<V>[]> {
-    return runBatch(this.#view, operations, options);
+    return rejectIfExtra('batch', extra) ?? runBatch(this.#view, operations, options);
   }
 
   scan(options?: ScanOptions & { readonly keysOnly?: false }): AsyncIterable<Entry<V>>;
   scan(options: ScanOptions & { readonly keysOnly: true }): AsyncIterable<Entry<undefined>>;
   scan(options: ScanOptions): AsyncIterable<Entry<V | undefined>>;
-  scan(options: ScanOptions = {}): AsyncIterable<Entry<V | undefined>> {
+  scan(options: ScanOptions = {}, extra?: unknown): AsyncIterable<Entry<V | undefined>> {
+    checkNothingAfter('scan', extra);
     return scanEntries(this.#view, options);
   }
 
   watch(options: ExpiryWatchOptions): AsyncIterable<WatchChange<V>>;
   watch(options?: WatchOptions): AsyncIterable<Change<V>>;
-  watch(options: WatchOptions = {}): AsyncIterable<WatchChange<V>> {
+  watch(options: WatchOptions = {}, extra?: unknown): AsyncIterable<WatchChange<V>> {
+    checkNothingAfter('watch', extra);
     return new Watch(this.#view, copyOptions(options));
   }
 
-  cached(options: CachedOptions<V> = {}): Promise<Cached<V>> {
-    return openCache(this.#view, options);
+  cached(options: CachedOptions<V> = {}, extra?: unknown): Promise<Cached<V>> {
+    return rejectIfExtra('cached', extra) ?? openCache(this.#view, options);
   }
 
-  cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>> {
-    return casKey(this.#view, key, options, next);
+  cas(
+    key: Key,
+    options: CasOptions<V>,
+    next: V | undefined,
+    extra?: unknown,
+  ): Promise<CasResult<V>> {
+    return rejectIfExtra('cas', extra) ?? casKey(this.#view, key, options, next);
   }
 
   /** The overloads of {@link Kv.atomic} give the type of the result. */
@@ -155,7 +173,10 @@ export class Keyspace<V> implements Kv<V> {
     keys: Key | readonly (Key | KeyIn<unknown>)[],
     update: (current: never) => unknown,
     options: AtomicOptions = {},
+    extra?: unknown,
   ): Promise<never> {
+    const rejection = rejectIfExtra('atomic', extra);
+    if (rejection !== undefined) return rejection;
     const updated = Array.isArray(keys)
       ? updateTogether(this.#view, keys, update as UpdateAll, options)
       : updateSingleKey(this.#view, keys as Key, update as UpdateOne<V>, options);
@@ -177,37 +198,56 @@ export class Keyspace<V> implements Kv<V> {
 
   transaction(): Transaction<V>;
   transaction<T>(callback: TransactionCallback<V, T>, options?: TransactionOptions): Promise<T>;
-  transaction(callback?: unknown, options?: TransactionOptions): Transaction<V> | Promise<unknown> {
+  transaction(
+    callback?: unknown,
+    options?: TransactionOptions,
+    extra?: unknown,
+  ): Transaction<V> | Promise<unknown> {
     if (typeof callback === 'function')
-      return runTransaction(this.#view, callback as TransactionCallback<V, unknown>, options);
-    reportExtra(this.#view.connection, 'transaction', callback ?? options);
+      return (
+        rejectIfExtra('transaction', extra) ??
+        runTransaction(this.#view, callback as TransactionCallback<V, unknown>, options)
+      );
+    checkNoExtra('transaction', callback ?? options);
     return new TransactionBuilder(this.#view);
   }
 
   snapshot(
     keys: readonly Key[],
     options: TransactionOptions = {},
+    extra?: unknown,
   ): Promise<(Entry<V> | undefined)[]> {
-    return readTogether(this.#view, keys, options);
+    return rejectIfExtra('snapshot', extra) ?? readTogether(this.#view, keys, options);
   }
 
-  saga<I>(name: string, steps: readonly SagaStep<I, V>[], options: SagaOptions = {}): Saga<I> {
+  saga<I>(
+    name: string,
+    steps: readonly SagaStep<I, V>[],
+    options: SagaOptions = {},
+    extra?: unknown,
+  ): Saga<I> {
+    checkNothingAfter('saga', extra);
     return createSaga(this.#view, name, steps, options);
   }
 
-  outcome(requestId: string, options?: TransactionOptions): Promise<RequestOutcome> {
-    return queryOutcome(this.#view, requestId, options);
+  outcome(
+    requestId: string,
+    options?: TransactionOptions,
+    extra?: unknown,
+  ): Promise<RequestOutcome> {
+    return rejectIfExtra('outcome', extra) ?? queryOutcome(this.#view, requestId, options);
   }
 
-  lock(name: string, options: LockOptions = {}): Promise<Lock> {
-    return new Leases(this.#view).lock(name, options);
+  lock(name: string, options: LockOptions = {}, extra?: unknown): Promise<Lock> {
+    return rejectIfExtra('lock', extra) ?? new Leases(this.#view).lock(name, options);
   }
 
-  tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
-    return new Leases(this.#view).tryLock(name, options);
+  tryLock(name: string, options: LockOptions = {}, extra?: unknown): Promise<Lock | undefined> {
+    return rejectIfExtra('tryLock', extra) ?? new Leases(this.#view).tryLock(name, options);
   }
 
-  election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}): Election {
+  election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}, extra?: unknown): Election {
+    checkNothingAfter('election', extra);
     return new Leases(this.#view).election(name, options);
   }
 
@@ -215,67 +255,71 @@ export class Keyspace<V> implements Kv<V> {
     return createCounter(this.#view, key, extra);
   }
 
-  touch(key: Key, options: TouchOptions): Promise<boolean> {
-    return touchKey(this.#view, key, options);
+  touch(key: Key, options: TouchOptions, extra?: unknown): Promise<boolean> {
+    return rejectIfExtra('touch', extra) ?? touchKey(this.#view, key, options);
   }
 
-  count(prefix: Key, options: PrefixOptions = {}): Promise<number> {
-    return countPrefix(this.#view, prefix, options);
+  count(prefix: Key, options: PrefixOptions = {}, extra?: unknown): Promise<number> {
+    return rejectIfExtra('count', extra) ?? countPrefix(this.#view, prefix, options);
   }
 
-  deletePrefix(prefix: Key, options: PrefixOptions = {}): Promise<number> {
-    return deletePrefix(this.#view, prefix, options);
+  deletePrefix(prefix: Key, options: PrefixOptions = {}, extra?: unknown): Promise<number> {
+    return rejectIfExtra('deletePrefix', extra) ?? deletePrefix(this.#view, prefix, options);
   }
 
-  session(options: string | SessionOptions = {}): KvSession<V> {
+  session(options: string | SessionOptions = {}, extra?: unknown): KvSession<V> {
+    checkNothingAfter('session', extra);
     return new SessionKv(this.#view, typeof options === 'string' ? { token: options } : options);
   }
 
-  queue<T>(name: string, options?: SchemaOptions<T>): Queue<T> {
+  queue<T>(name: string, options?: SchemaOptions<T>, extra?: unknown): Queue<T> {
+    checkNothingAfter('queue', extra);
     return createJobQueue(createPatternContext(this.#view, 'queue', name), options);
   }
 
-  stream<E, S>(name: string, options?: SchemaOptions<E>): Stream<E, S, V> {
+  stream<E, S>(name: string, options?: SchemaOptions<E>, extra?: unknown): Stream<E, S, V> {
+    checkNothingAfter('stream', extra);
     return new EventStream(this.#view, name, options);
   }
 
-  streams<E>(prefix: string, options?: SchemaOptions<E>): StreamSet<E, V> {
+  streams<E>(prefix: string, options?: SchemaOptions<E>, extra?: unknown): StreamSet<E, V> {
+    checkNothingAfter('streams', extra);
     return createStreamSet(this.#view, prefix, options);
   }
 
-  mergingCounter(name: string, defaults?: KvDefaults): MergingCounter {
+  mergingCounter(name: string, defaults?: KvDefaults, extra?: unknown): MergingCounter {
+    checkNothingAfter('mergingCounter', extra);
     return openCrdt(this.#view, 'mergingCounter', name, defaults, createMergingCounter);
   }
 
-  mergingSet(name: string, defaults?: KvDefaults): MergingSet {
+  mergingSet(name: string, defaults?: KvDefaults, extra?: unknown): MergingSet {
+    checkNothingAfter('mergingSet', extra);
     return openCrdt(this.#view, 'mergingSet', name, defaults, createMergingSet);
   }
 
-  mergingMap<T>(name: string, defaults?: KvDefaults): MergingMap<T> {
+  mergingMap<T>(name: string, defaults?: KvDefaults, extra?: unknown): MergingMap<T> {
+    checkNothingAfter('mergingMap', extra);
     return openCrdt(this.#view, 'mergingMap', name, defaults, createMergingMap<T>);
   }
 
   namespace(prefix: string, extra?: unknown): Kv<V> {
-    reportExtra(this.#view.connection, 'namespace', extra);
+    checkNoExtra('namespace', extra);
     return this.#view.namespace(prefix).toKv();
   }
 
   withCodec<T>(codec: Codec<T>, extra?: unknown): Kv<T> {
-    reportExtra(this.#view.connection, 'withCodec', extra);
+    checkNoExtra('withCodec', extra);
     return this.#view.withCodec(checkCodec(codec)).toKv();
   }
 
-  with(defaults: KvDefaults): Kv<V> {
+  with(defaults: KvDefaults, extra?: unknown): Kv<V> {
+    checkNothingAfter('with', extra);
     checkObject('options', defaults);
     return this.#view.withDefaults('with', defaults).toKv();
   }
 
-  /** Whether unknown options are errors. Adapters use it to validate their own options. */
-  get strict(): boolean {
-    return this.#view.connection.strict;
-  }
-
-  cluster(): ClusterView {
+  cluster(extra?: unknown): ClusterView {
+    checkNoExtra('cluster', extra);
     const { connection } = this.#view;
     return {
       ...connection.describeCluster(),
@@ -283,19 +327,22 @@ export class Keyspace<V> implements Kv<V> {
     };
   }
 
-  ping(options: PingOptions = {}): Promise<Pong> {
-    return pingCluster(this.#view, options);
+  ping(options: PingOptions = {}, extra?: unknown): Promise<Pong> {
+    return rejectIfExtra('ping', extra) ?? pingCluster(this.#view, options);
   }
 
-  monitor(options: MonitorOptions): Monitor {
+  monitor(options: MonitorOptions, extra?: unknown): Monitor {
+    checkNothingAfter('monitor', extra);
     return monitorCluster(this.#view, options);
   }
 
-  preferenceOf(key: Key): readonly string[] {
+  preferenceOf(key: Key, extra?: unknown): readonly string[] {
+    checkNoExtra('preferenceOf', extra);
     return [...this.#view.connection.map.preferenceOf(this.#view.storedKey(key))];
   }
 
-  close(): Promise<void> {
+  async close(extra?: unknown): Promise<void> {
+    checkListenerOptions('close', extra);
     return this.#view.connection.close();
   }
 

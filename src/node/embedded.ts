@@ -9,6 +9,7 @@ import { warnOfError } from '../client/api/error-warnings.js';
 import { connect } from '../client/connect.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { ConnectOptions } from '../client/api/types/options.js';
+import { checkOptions, listOptions } from '../client/api/unknown-options.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { FULL_DISK_REASON } from '../io/observations.js';
 import { systemClock } from '../io/ports/clock.js';
@@ -125,6 +126,8 @@ export interface EmbeddedNode extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
+const READY_OPTIONS = listOptions<Parameters<EmbeddedNode['ready']>[0]>()(['signal']);
+
 /**
  * The `kvctl serve` settings that `startNode` rejects, because they apply only to a standalone
  * process or are meant for operators.
@@ -171,7 +174,9 @@ function createEmbeddedNode(node: RunningNode, { members }: NodeConfig): Embedde
       checkRunning();
       return node.status();
     },
-    async ready({ signal } = {}) {
+    async ready(options = {}) {
+      checkOptions('node.ready', READY_OPTIONS, options);
+      const { signal } = options;
       for (;;) {
         checkRunning();
         const { state, reason } = await node.status();
@@ -183,8 +188,14 @@ function createEmbeddedNode(node: RunningNode, { members }: NodeConfig): Embedde
         });
       }
     },
-    async connect(options) {
+    async connect(options = {}) {
       checkRunning();
+      checkObject('options', options);
+      if ((options as ConnectOptions).endpoints !== undefined)
+        throw invalidArgument(
+          'endpoints',
+          'is not an option of node.connect, which uses the members',
+        );
       const kv = connect({ ...options, endpoints: members.map(({ address }) => address) });
       connections.push(kv);
       return kv;

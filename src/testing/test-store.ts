@@ -18,12 +18,7 @@ import { systemRandom } from '../io/ports/random.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { createGrpcLinker } from '../wire/links/node-link.js';
 import { TestNode } from './test-node.js';
-import {
-  checkOptions,
-  DEFAULTS,
-  listOptions,
-  reportUnknown,
-} from '../client/api/unknown-options.js';
+import { checkOptions, checkStrict, DEFAULTS, listOptions } from '../client/api/unknown-options.js';
 
 export interface TestStoreOptions {
   /** The number of nodes, 1 to 9. They are named n1, n2, ... in zones z1, z2, ... Default: 1. */
@@ -32,10 +27,8 @@ export interface TestStoreOptions {
   readonly keyGroups?: boolean | undefined;
   /** A logger for the nodes. Default: no logging. */
   readonly log?: Log | undefined;
-  /**
-   * Sets {@link ConnectOptions.strict} for `kv` and the store's other connections. Default: false.
-   */
-  readonly strict?: boolean | undefined;
+  /** See {@link ClientOptions.strict}. Default: true. */
+  readonly strict?: true | undefined;
 }
 
 export interface TestConnectOptions extends KvDefaults {
@@ -44,8 +37,8 @@ export interface TestConnectOptions extends KvDefaults {
    * all nodes.
    */
   readonly nodes?: readonly string[] | undefined;
-  /** Rejects unknown options, as in `connect`. Default: the store's setting. */
-  readonly strict?: boolean | undefined;
+  /** See {@link ClientOptions.strict}. Default: true. */
+  readonly strict?: true | undefined;
 }
 
 /** An in-memory cluster that runs in this process. */
@@ -80,7 +73,7 @@ export interface TestStore extends AsyncDisposable {
 
 const STORE_OPTIONS = listOptions<TestStoreOptions>()(['nodes', 'keyGroups', 'log', 'strict']);
 // The array must list exactly the fields of the type. The names after it are not in the type, but
-// are not reported as unknown either.
+// are passed on to `connect`.
 const CONNECT_OPTIONS = listOptions<TestConnectOptions>()(
   [...DEFAULTS, 'nodes', 'strict'],
   'codec',
@@ -102,7 +95,8 @@ const MAX_READY_PAUSE_MS = 50;
  * ```
  */
 export async function startTestStore(options: TestStoreOptions = {}): Promise<TestStore> {
-  checkOptions(options, 'startTestStore', STORE_OPTIONS, options);
+  checkOptions('startTestStore', STORE_OPTIONS, options);
+  checkStrict(options.strict);
   const store = new InMemoryTestStore(
     checkInteger('nodes', options.nodes ?? 1, 1, MAX_NODES),
     options,
@@ -120,7 +114,6 @@ class InMemoryTestStore implements TestStore {
   kv!: Kv<string>;
   readonly #nodes: readonly TestNode[];
   readonly #log: Log | undefined;
-  readonly #strict: boolean | undefined;
   readonly #connections: Kv<string>[] = [];
   /**
    * All nodes and connections use this clock. `isShared` tells them not to measure clock offsets.
@@ -138,14 +131,13 @@ class InMemoryTestStore implements TestStore {
   #isPartitioned = false;
   #closing: Promise<void> | undefined;
 
-  constructor(count: number, { keyGroups = false, log, strict }: TestStoreOptions) {
+  constructor(count: number, { keyGroups = false, log }: TestStoreOptions) {
     if (typeof keyGroups !== 'boolean') throw invalidArgument('keyGroups', 'must be true or false');
     this.#nodes = Array.from(
       { length: count },
       (_, index) => new TestNode(`n${index + 1}`, keyGroups),
     );
     this.#log = log;
-    this.#strict = strict;
   }
 
   async open(): Promise<void> {
@@ -161,9 +153,8 @@ class InMemoryTestStore implements TestStore {
   }
 
   async connect(connectOptions: TestConnectOptions = {}): Promise<Kv<string>> {
-    const { nodes, strict = this.#strict, ...otherOptions } = connectOptions;
-    reportUnknown({ strict }, 'store.connect', CONNECT_OPTIONS, connectOptions);
-    const defaults = Object.entries(otherOptions).filter(([name]) => CONNECT_OPTIONS.has(name));
+    checkOptions('store.connect', CONNECT_OPTIONS, connectOptions);
+    const { nodes, ...otherOptions } = connectOptions;
     this.#checkOpen();
     if (nodes !== undefined && nodes !== null) checkArray('nodes', nodes);
     const ids = nodes?.map((id) => this.#findNode(id).id);
@@ -176,12 +167,7 @@ class InMemoryTestStore implements TestStore {
       open: (to, ...rest) =>
         grpcLinker.open(endpoints.includes(to) ? to : this.#unreachableAddress, ...rest),
     };
-    const options = {
-      ...Object.fromEntries(defaults),
-      strict,
-      endpoints,
-      connectTimeoutMs: READY_TIMEOUT_MS,
-    };
+    const options = { ...otherOptions, endpoints, connectTimeoutMs: READY_TIMEOUT_MS };
     const kv = await connectThrough(options, { ...system, linker });
     this.#connections.push(kv);
     return kv;

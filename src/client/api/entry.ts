@@ -9,7 +9,6 @@ import { isBytes } from '../../core/realms.js';
 import type { Version } from '../../core/records/version.js';
 import { checkObject } from './checks.js';
 import { decodeText, isThenable, jsonCodec, type Codec } from './codecs/codec.js';
-import { withLossCheck } from './codecs/lossy-json.js';
 import type { Entry } from './types/options.js';
 
 /** `declare` emits no field, so that an entry has no property for a missing expiry or receipt. */
@@ -122,13 +121,13 @@ export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Ar
  * Deep-copies a value through JSON, for a call that writes it later, by which time the caller may
  * have changed the original.
  */
-export function cloneJson<T>(value: T, strict: boolean): T {
-  return jsonCodec.decode(encodeJson(value, strict)) as T;
+export function cloneJson<T>(value: T): T {
+  return jsonCodec.decode(encodeJson(value)) as T;
 }
 
-/** Encodes an application value as JSON. With `strict`, throws if JSON would lose part of it. */
-export function encodeJson(value: unknown, strict: boolean): Uint8Array {
-  return encodeValue(withLossCheck(jsonCodec, strict), value);
+/** Encodes an application value as JSON. Throws if JSON would lose part of it. */
+export function encodeJson(value: unknown): Uint8Array {
+  return encodeValue(jsonCodec, value);
 }
 
 /** Encodes a value. Whatever the codec throws becomes a KvError. */

@@ -1,19 +1,14 @@
-// Detects unknown option names. Plain JavaScript accepts `put(key, value, { ttl })`, and the value
-// would silently never expire. So every public method checks its options against its own list. An
-// unknown name causes a warning with a suggestion, or an error on a `strict` connection.
+// Refuses arguments that a method would ignore. Plain JavaScript accepts `put(key, value, { ttl })`,
+// and the value would never expire. So every public method checks its options against its own list,
+// and throws INVALID_ARGUMENT with a suggestion for any other name.
 
 import { invalidArgument } from '../../core/errors.js';
-import { getSharedGlobal, tagOf } from '../../core/realms.js';
+import { tagOf } from '../../core/realms.js';
 import { isObject } from './checks.js';
 import { typeOf } from './codecs/codec.js';
 import type { KvDefaults } from './types/options.js';
 
 type OptionNames = ReadonlySet<string>;
-
-/**
- * A Connection, a Kv or connect options. If its `strict` property is true, warnings become errors.
- */
-type Owner = object | undefined;
 
 /** A type-level check that fails, naming what is `missing`, unless `Listed` covers all of `All`. */
 type Complete<All, Listed> = [Exclude<All, Listed>] extends [never]
@@ -78,89 +73,86 @@ const FOREIGN_NAMES: readonly (readonly [ours: string, theirs: string])[] = [
 const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[] = [
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
   ['Only put, delete and cas can be retried with a version. Use kv.outcome instead.', 'version'],
-  ['To keep an expiry, use kv.atomic with keepTtl.', 'keepttl'],
+  ['To keep an expiry, use kv.atomic.', 'keepttl'],
   ['Use kv.namespace(prefix).', 'prefix keyprefix namespace db'],
   ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],
 ];
 
 const PROFILE_OPTIONS = listOptions<KvDefaults['profile']>()(['read', 'write']);
 const NO_NAMES: OptionNames = new Set();
-/**
- * Bounds the set of emitted warnings. Data passed as options by mistake can have any number of
- * names.
- */
-const MAX_WARNINGS = 1_000;
-const warned = getSharedGlobal('optionWarnings', new Set<string>());
 
-/** Throws if `options` is neither undefined nor an object. Then calls {@link reportUnknown}. */
-export function checkOptions(
-  owner: Owner,
-  method: string,
-  knownNames: OptionNames,
-  options: unknown,
-): void {
+/** Throws unless `options` is undefined, or an object with only known names. */
+export function checkOptions(method: string, knownNames: OptionNames, options: unknown): void {
   if (options === undefined) return;
   if (!isObject(options)) {
     const problem = `must be an object, got ${typeOf(options)}`;
     throw invalidArgument('options', `${problem}. ${formatUsage(method, knownNames)}`);
   }
-  reportUnknown(owner, method, knownNames, options);
+  checkNames(method, knownNames, options);
 }
 
-/**
- * Warns about anything in `value` that `method` would ignore, once per process for each method and
- * name. If the owner is strict, throws INVALID_ARGUMENT instead.
- */
-export function reportUnknown(
-  owner: Owner,
-  method: string,
-  knownNames: OptionNames,
-  value: unknown,
-): void {
+/** Throws if `value` holds anything that `method` would ignore. Null and undefined hold nothing. */
+export function checkNames(method: string, knownNames: OptionNames, value: unknown): void {
   if (!isRecord(value)) {
     if (value === undefined || value === null) return;
     // An object with a `signal`, such as an AbortController or a Request, works like `{ signal }`.
     if (knownNames.has('signal') && 'signal' in Object(value)) return;
-    report(
-      owner,
-      method,
-      `unexpected argument (${typeOf(value)})`,
-      formatUsage(method, knownNames),
-    );
-    return;
+    const problem = `unexpected argument (${typeOf(value)})`;
+    throw invalidArgument(method, `${problem}. ${formatUsage(method, knownNames)}`);
   }
   for (const name in value) {
     if (knownNames.has(name) || value[name] === undefined) continue;
     const advice = suggestOption(name, knownNames) ?? formatUsage(method, knownNames);
-    report(owner, method, `unknown option ${JSON.stringify(name)}`, advice);
+    throw invalidArgument(method, `unknown option ${JSON.stringify(name)}. ${advice}`);
   }
 }
 
 /** `checkOptions` for options that include {@link KvDefaults}, and so may have a `profile`. */
-export function checkDefaults(
-  owner: object,
-  method: string,
-  knownNames: OptionNames,
-  defaults: KvDefaults,
-): void {
-  checkOptions(owner, method, knownNames, defaults);
+export function checkDefaults(method: string, knownNames: OptionNames, defaults: KvDefaults): void {
+  checkOptions(method, knownNames, defaults);
   const { profile } = defaults;
-  if (isObject(profile)) reportUnknown(owner, `the profile of ${method}`, PROFILE_OPTIONS, profile);
+  if (isObject(profile)) checkNames(`the profile of ${method}`, PROFILE_OPTIONS, profile);
 }
 
-/** Like {@link reportUnknown}, for a surplus argument after the last one that the method takes. */
-export function reportExtra(owner: Owner, method: string, extra: unknown): void {
-  reportUnknown(owner, method, NO_NAMES, extra);
+/** Throws for a surplus argument of a method that takes no options. */
+export function checkNoExtra(method: string, extra: unknown): void {
+  checkNames(method, NO_NAMES, extra);
+}
+
+/** Throws for a surplus argument of a method that takes its options earlier. */
+export function checkNothingAfter(method: string, extra: unknown): void {
+  if (extra === undefined || extra === null) return;
+  const advice =
+    typeof extra === 'function'
+      ? 'It takes no callback: await its result.'
+      : 'Pass all options in its one options object.';
+  throw invalidArgument(method, `has an argument too many (${typeOf(extra)}). ${advice}`);
+}
+
+/** {@link checkNothingAfter} for a method that reports its errors through a promise. */
+export function rejectIfExtra(method: string, extra: unknown): Promise<never> | undefined {
+  if (extra === undefined || extra === null) return undefined;
+  return new Promise(() => checkNothingAfter(method, extra));
 }
 
 /**
- * Warns that `connect(address, options)` ignores its second argument. Applying or rejecting those
- * options would break programs that work today. A number causes no warning, because
- * `addresses.map(connect)` passes an index.
+ * {@link checkNames} for a method that may be passed as a listener, as in
+ * `process.on('SIGTERM', worker.stop)`. Its argument is then a signal's name, an event or a test's
+ * context, which holds no options.
  */
-export function warnOfSecondArgument(method: string, extra: unknown): void {
-  if (extra === undefined || extra === null || typeof extra === 'number') return;
-  warnOnce(`${method}: the second argument`, `Call ${method}({ endpoints, ...options }).`);
+export function checkListenerOptions(
+  method: string,
+  options: unknown,
+  knownNames: OptionNames = NO_NAMES,
+): void {
+  const isListener = ['string', 'function'].includes(typeof options) || options instanceof Event;
+  if (!isListener) checkNames(method, knownNames, options);
+}
+
+/** Throws unless the `strict` option is true or missing. */
+export function checkStrict(strict: unknown): void {
+  if (strict === undefined || strict === true) return;
+  throw invalidArgument('strict', 'cannot be turned off. Remove the option.');
 }
 
 /**
@@ -169,23 +161,6 @@ export function warnOfSecondArgument(method: string, extra: unknown): void {
 function isRecord(value: unknown): value is Record<string, unknown> {
   if (!isObject(value)) return false;
   return value.constructor === Object || tagOf(value) === 'Object';
-}
-
-function report(owner: Owner, method: string, problem: string, advice: string): void {
-  if (owner !== undefined && 'strict' in owner && owner.strict === true) {
-    throw invalidArgument(method, `${problem}. ${advice}`);
-  }
-  warnOnce(`${method}: ${problem}`, advice, 'connect({ strict: true }) makes this an error.');
-}
-
-function warnOnce(warning: string, advice: string, detail?: string): void {
-  if (warned.has(warning) || warned.size === MAX_WARNINGS) return;
-  warned.add(warning);
-  process.emitWarning(`${warning} is ignored. ${advice}`, {
-    type: 'QuorateWarning',
-    code: 'QUORATE_UNKNOWN_OPTION',
-    detail,
-  });
 }
 
 function formatUsage(method: string, knownNames: OptionNames): string {

@@ -103,8 +103,6 @@ export class Connection {
     ports: ClientPorts,
     endpoints: readonly string[],
     readonly tracing?: Tracing,
-    /** Whether an unknown option is an error, and not only a warning. */
-    readonly strict = false,
   ) {
     this.timers = ports.timers;
     this.sleepClock = new SleepClock(ports.clock, ports.timers);

@@ -52,7 +52,7 @@ export function getKey<V, R>(
 ): Promise<R | undefined> {
   const result = new PromisedResult<R | undefined>();
   try {
-    checkOptions(view.connection, method, GET_OPTIONS, options);
+    checkOptions(method, GET_OPTIONS, options);
     const plan = view.buildPlan(view.profile.read, options);
     const rejection = rejectIfFull(view.connection, /* trace span */ 'get', plan);
     if (rejection !== undefined) return rejection;
@@ -71,7 +71,7 @@ export function putKey<V>(
 ): Promise<Written> {
   const result = new PromisedResult<Written>();
   try {
-    checkOptions(view.connection, 'put', PUT_OPTIONS, options);
+    checkOptions('put', PUT_OPTIONS, options);
     const plan = view.buildPlan(view.profile.write, options);
     const rejection = rejectIfFull(view.connection, /* trace span */ 'put', plan);
     if (rejection !== undefined) return rejection;
@@ -89,7 +89,7 @@ export function deleteKey<V>(view: View<V>, key: Key, options?: WriteOptions): P
     const plan = view.buildPlan(view.profile.write, options);
     // A delete takes no `ttlMs` or `expiresAtMs`.
     checkNoLifetime(plan);
-    checkOptions(view.connection, 'delete', DELETE_OPTIONS, options);
+    checkOptions('delete', DELETE_OPTIONS, options);
     // Deletes and compare-and-sets share the span name of puts.
     const rejection = rejectIfFull(view.connection, /* trace span */ 'put', plan);
     if (rejection !== undefined) return rejection;
@@ -117,7 +117,7 @@ export function casKey<V>(
   const result = new PromisedResult<CasResult<V>>();
   try {
     checkObject('options', options);
-    checkOptions(view.connection, 'cas', CAS_OPTIONS, options);
+    checkOptions('cas', CAS_OPTIONS, options);
     const expect = encodeExpectOption(options.expect, (value) => view.encode(value));
     const plan = view.buildPlan(view.linearizablePlan, options, expect);
     if (plan.level !== 'LINEARIZABLE') {
@@ -143,7 +143,7 @@ export function queryOutcome<V>(
 ): Promise<RequestOutcome> {
   const result = new PromisedResult<RequestOutcome>();
   try {
-    checkOptions(view.connection, 'outcome', DEADLINE_OPTIONS, options);
+    checkOptions('outcome', DEADLINE_OPTIONS, options);
     const plan = view.buildPlan(view.linearizablePlan, options);
     new OutcomeQuery(view.connection, requestId, plan, result).submit();
   } catch (error) {

@@ -1,7 +1,6 @@
 import { invalidArgument, type KvError } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
 import type { Codec } from '../api/codecs/codec.js';
-import { withLossCheck } from '../api/codecs/lossy-json.js';
 import { decodeValue, buildEntry, encodeValue } from '../api/entry.js';
 import { stripPrefix, prefixKey, toStoredKey } from '../api/stored-keys.js';
 import type { Kv } from '../api/types/kv.js';
@@ -33,8 +32,8 @@ const DEFAULTS_OPTIONS = listOptions<KvDefaults>()(DEFAULTS);
 
 // An adapter and its Kv may come from different releases of this package. So the strings of these
 // symbols must not change, and neither must the members that adapters use: `parts` (a Kv's view),
-// the view's `connection`, `prefix` and `profile`, and the connection's `call`, `nowMs`, `wallMs`
-// and `strict`.
+// the view's `connection`, `prefix` and `profile`, and the connection's `call`, `nowMs` and
+// `wallMs`.
 export const INTERNALS = Symbol.for('quorate.transactor');
 export const ALLOW_WHILE_CLOSING = Symbol.for('quorate.forSteps');
 
@@ -42,7 +41,6 @@ export const ALLOW_WHILE_CLOSING = Symbol.for('quorate.forSteps');
  * The state behind a Kv: the keys under one prefix, with one codec and one set of default options.
  */
 export class View<V> {
-  readonly codec: Codec<V>;
   /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
   readonly linearizablePlan: RequestPlan;
   /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
@@ -54,14 +52,12 @@ export class View<V> {
   constructor(
     readonly connection: Connection,
     readonly prefix: Uint8Array,
-    baseCodec: Codec<V>,
+    readonly codec: Codec<V>,
     /** The default plans for reads and for writes. */
     readonly profile: Profile,
     /** `Keyspace`, for {@link toKv}. It is passed in, because this layer cannot import it. */
     private readonly KvClass: new <T>(view: View<T>) => Kv<T>,
   ) {
-    const codec = withLossCheck(baseCodec, connection.strict);
-    this.codec = codec;
     this.#backlog = getRequestState(connection).backlog;
     this.linearizablePlan = { ...profile.write, level: 'LINEARIZABLE' };
     this.valueReader = { read: (key, fields) => decodeValue(codec, fields.value, key) };
@@ -102,7 +98,7 @@ export class View<V> {
 
   /** Applies the defaults that the application passed to `method`. */
   withDefaults(method: string, defaults: KvDefaults = {}): View<V> {
-    checkDefaults(this.connection, method, DEFAULTS_OPTIONS, defaults);
+    checkDefaults(method, DEFAULTS_OPTIONS, defaults);
     const profile = applyDefaults(this.profile, defaults);
     return new View(this.connection, this.prefix, this.codec, profile, this.KvClass);
   }

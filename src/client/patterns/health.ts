@@ -30,7 +30,7 @@ const MAX_INTERVAL_MS = 86_400_000;
 
 export async function pingCluster(view: View<unknown>, options: PingOptions): Promise<Pong> {
   const { connection } = view;
-  checkOptions(connection, 'ping', PING_OPTIONS, options);
+  checkOptions('ping', PING_OPTIONS, options);
   const startedMs = connection.nowMs();
   await ping(connection, planPings(view, options));
   return { elapsedMs: connection.nowMs() - startedMs };
@@ -38,7 +38,7 @@ export async function pingCluster(view: View<unknown>, options: PingOptions): Pr
 
 export function monitorCluster(view: View<unknown>, options: MonitorOptions = {}): Monitor {
   const { connection } = view;
-  checkOptions(connection, 'monitor', MONITOR_OPTIONS, options);
+  checkOptions('monitor', MONITOR_OPTIONS, options);
   const { onLost, onRegained, intervalMs = 1_000 } = options;
   if (onLost === undefined && onRegained === undefined)
     throw invalidArgument('options', 'must have onLost or onRegained');

@@ -8,7 +8,7 @@ import type { Kv } from '../api/types/kv.js';
 import type { Key } from '../api/types/options.js';
 import type { SchemaOptions } from '../api/types/patterns.js';
 import type { Connection } from '../connection/connection.js';
-import { listOptions, reportUnknown } from '../api/unknown-options.js';
+import { listOptions, checkNames } from '../api/unknown-options.js';
 import { allowWhileClosing, type View } from '../keys/view.js';
 
 const SCHEMA_OPTIONS = listOptions<SchemaOptions<unknown>>()(['schema']);
@@ -43,14 +43,13 @@ export function createPatternContext(
 
 /** Validates the options of `kv.queue`, `kv.stream` or `kv.streams`, and returns the schema. */
 export function parseSchemaOption<T>(
-  connection: Connection,
   method: string,
   options: SchemaOptions<T> | undefined,
 ): StandardSchema<T> | undefined {
   // `~standard` is the property that every Standard Schema has.
   if ('~standard' in Object(options))
     throw invalidArgument('options', `is a schema. Call ${method}(name, { schema })`);
-  reportUnknown(connection, method, SCHEMA_OPTIONS, options);
+  checkNames(method, SCHEMA_OPTIONS, options);
   const schema = options?.schema;
   if (schema !== undefined) checkSchema(schema);
   return schema;

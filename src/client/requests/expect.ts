@@ -4,7 +4,10 @@ import { invalidArgument } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { checkVersion, isObject } from '../api/checks.js';
 import type { Expect } from '../api/types/linearizable.js';
+import { checkNames } from '../api/unknown-options.js';
 import type { Version } from '../../core/records/version.js';
+
+const EXPECT_FIELDS = new Set(['version', 'value']);
 
 /** The encoded condition that the key does not exist. */
 export const ABSENT = encodeExpectation({ kind: 'absent' });
@@ -24,6 +27,7 @@ export function encodeExpectOption<V>(
   if (!isObject(expect) || 'version' in expect === 'value' in expect) {
     throw invalidArgument('expect', "must be { value }, { version } or 'absent'");
   }
+  checkNames('expect', EXPECT_FIELDS, expect);
   if ('version' in expect) return expectVersion(checkVersion('expect.version', expect.version));
   return encodeExpectation({ kind: 'value', value: encode(expect.value) });
 }

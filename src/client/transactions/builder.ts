@@ -28,7 +28,7 @@ import type {
   Transaction,
   TransactionOptions,
 } from '../api/types/transactions.js';
-import { checkOptions, reportExtra } from '../api/unknown-options.js';
+import { checkOptions, checkNoExtra, checkNothingAfter } from '../api/unknown-options.js';
 
 /** What `check` expects of a key. An entry stands for its version, and undefined for "absent". */
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
@@ -59,7 +59,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     this.#contents = contents;
   }
 
-  in<T>(kv: KvOf<T>): Transaction<T, Found | T> {
+  in<T>(kv: KvOf<T>, extra?: unknown): Transaction<T, Found | T> {
+    checkNoExtra('transaction.in', extra);
     return new TransactionBuilder<T, Found | T>(this.#view.sibling(kv), this.#contents);
   }
 
@@ -73,6 +74,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
       return this.#mergeItem(args[0], { expect });
     }
     const [entry] = args;
+    checkNoExtra('transaction.check', args.at(2));
     if (isObject(entry) && 'key' in entry) return this.check(entry.key, entry);
     throw invalidArgument(
       'check',
@@ -80,18 +82,20 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     );
   }
 
-  put(key: Key, value: V, options?: Lifetime): this {
-    checkOptions(this.#view.connection, 'transaction.put', LIFETIME_OPTIONS, options);
+  put(key: Key, value: V, options?: Lifetime, extra?: unknown): this {
+    checkNothingAfter('transaction.put', extra);
+    checkOptions('transaction.put', LIFETIME_OPTIONS, options);
     const write = encodePut(this.#view, value, checkLifetime(this.#view, options ?? {}));
     return this.#mergeItem(key, { write });
   }
 
   delete(key: Key, extra?: unknown): this {
-    reportExtra(this.#view.connection, 'transaction.delete', extra);
+    checkNoExtra('transaction.delete', extra);
     return this.#mergeItem(key, { write: { kind: 'delete' } });
   }
 
-  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): this {
+  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}, extra?: unknown): this {
+    checkNothingAfter('transaction.add', extra);
     this.#contents.inserts.push(createInsert(this.#view, 'queue', queue, data, options));
     return this;
   }
@@ -100,7 +104,9 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     stream: StreamOf<E>,
     events: readonly E[],
     options: TransactionAppendOptions = {},
+    extra?: unknown,
   ): this {
+    checkNothingAfter('transaction.append', extra);
     this.#contents.inserts.push(createInsert(this.#view, 'stream', stream, events, options));
     return this;
   }
@@ -125,9 +131,10 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     return this.#mergeItem(key, { expect: ABSENT, write });
   }
 
-  async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
+  async commit(options: TransactionOptions = {}, extra?: unknown): Promise<CommitResult<Found>> {
+    checkNothingAfter('transaction.commit', extra);
     const { connection, profile } = this.#view;
-    checkOptions(connection, 'transaction.commit', DEADLINE_OPTIONS, options);
+    checkOptions('transaction.commit', DEADLINE_OPTIONS, options);
     // Under overload, reject the call now. The connection's window for commits would reject it too,
     // but only after the call had used half of the CPU time that it needs.
     const rejection = rejectIfCommitsFull(connection, options.timeoutMs ?? profile.write.timeoutMs);

@@ -37,7 +37,7 @@ export async function readTogether<V>(
   options: TransactionOptions,
 ): Promise<(Entry<V> | undefined)[]> {
   const stored = toStoredKeys(keys, (key) => view.storedKey(key));
-  checkOptions(view.connection, 'snapshot', DEADLINE_OPTIONS, options);
+  checkOptions('snapshot', DEADLINE_OPTIONS, options);
   const records = await runLinearizable(view, options, (retry) => readSnapshot(retry, stored));
   return stored.map((key, index) => decodeEntry(view, key, records[index]));
 }
@@ -57,7 +57,7 @@ export async function updateTogether<V>(
   });
   const ownerAt = (index: number) => owners[index] as View<unknown>;
   checkFunction('update', update);
-  checkOptions(view.connection, 'atomic', ATOMIC_TOGETHER_OPTIONS, options);
+  checkOptions('atomic', ATOMIC_TOGETHER_OPTIONS, options);
   const { ttlMs, keepTtl = false, shareCommit = false } = options;
   checkFlag('shareCommit', shareCommit);
   checkFlag('keepTtl', keepTtl);

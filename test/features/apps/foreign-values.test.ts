@@ -1,8 +1,7 @@
 // Values that `instanceof` or JSON would get wrong: those from a second copy of the SDK, those from
 // another realm (a `vm` context, as in Jest), and those that JSON cannot represent.
 //
-// `own` is the SDK of this test, and `other` is the second copy. With the option `strict`, a
-// connection throws where it would otherwise warn.
+// `own` is the SDK of this test, and `other` is the second copy.
 
 import { cpSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -103,6 +102,14 @@ describe('from another realm,', () => {
 });
 
 describe('a value that JSON would lose', () => {
+  class Price {
+    readonly currency = 'EUR';
+    readonly #cents = 150;
+    format(): string {
+      return `${this.#cents} ${this.currency}`;
+    }
+  }
+
   test.each([
     [{ tags: new Set(['a']) }, 'value.tags is a Set'],
     [{ a: [1, { 'b c': new Map() }] }, 'value.a[1]["b c"] is a Map'],
@@ -116,21 +123,45 @@ describe('a value that JSON would lose', () => {
     [{ bytes: Uint8Array.of(1) }, 'value.bytes is a Uint8Array'],
     [{ avatar: Buffer.of(1) }, 'value.avatar is a Buffer'],
     [{ own: { toJSON: () => ({ n: NaN }) } }, 'value.own.n is NaN'],
-  ])('is stored with one warning, or refused under strict (case %#)', async (value, problem) => {
-    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    const kv = shared.kv.withCodec(jsonCodec);
-    for (const key of ['j', 'k']) await kv.put(key, value);
-    expect(await kv.get('k')).toEqual(JSON.parse(JSON.stringify(value)));
-    expect(warn.mock.calls).toMatchObject([
-      [expect.stringContaining(problem), { code: 'QUORATE_LOSSY_JSON' }],
-    ]);
-    await using strict = await shared.connect({ strict: true });
-    await expect(strict.withCodec(other.jsonCodec).put('k', value)).rejects.toThrow(problem);
+    [
+      {
+        own: new (class Tags extends Set {
+          readonly id = 1;
+        })(),
+      },
+      'value.own is a Tags',
+    ],
+    [{ price: new Price() }, 'value.price is a Price with private fields'],
+    [new (class Offer extends Price {})(), 'value is an Offer with private fields'],
+    [
+      new (class Account {
+        get balance() {
+          return 1;
+        }
+      })(),
+      'value is an Account with the getter "balance"',
+    ],
+    [
+      new (class Handle {
+        read() {}
+      })(),
+      'value is a Handle without public fields',
+    ],
+    [Object.create({ role: 'user' }), 'with the inherited field "role"'],
+    [{ rows: Object.assign([1], { total: 9 }) }, 'value.rows is an array with the field "total"'],
+    [{ total: () => 1 }, 'value.total is a function'],
+    [{ state: Symbol('open') }, 'value.state is a symbol'],
+    [{ boxed: Object(NaN) }, 'value.boxed is NaN'],
+    [{ query: new URLSearchParams('a=1') }, 'value.query is a URLSearchParams'],
+  ])('is refused (case %#)', async (value, problem) => {
+    const kv = shared.kv.namespace('lossy/');
+    await expect(kv.withCodec(jsonCodec).put('k', value)).rejects.toThrow(problem);
+    await expect(kv.withCodec(other.jsonCodec).put('k', value)).rejects.toThrow(problem);
+    expect(await kv.get('k')).toBeUndefined();
   });
 
-  test('is refused by every kind of write under strict', async () => {
-    await using strict = await shared.connect({ strict: true });
-    const kv = strict.namespace('strict/').withCodec(json<number>());
+  test('is refused by every kind of write', async () => {
+    const kv = shared.kv.namespace('lossy/').withCodec(json<number>());
     const schema = {
       '~standard': { version: 1, validate: (value: unknown) => ({ value }) },
     } as const;
@@ -155,9 +186,11 @@ describe('a value that JSON would lose', () => {
   });
 
   test('is not reported for null, an empty object, a Date, a class instance or an undefined field', async () => {
-    await using strict = await shared.connect({ strict: true });
     class Point {
       x = 1;
+      length(): number {
+        return this.x;
+      }
     }
     const plain = [
       null,
@@ -166,9 +199,11 @@ describe('a value that JSON would lose', () => {
       Object.create(null),
       new Date(),
       new Point(),
+      runInNewContext('({ a: [{}] })') as unknown,
+      Object.assign(new Price(), { toJSON: () => 150 }),
       Buffer.of(1).toJSON(),
     ];
-    const put = strict.withCodec(jsonCodec).put('k', { plain, absent: undefined, method() {} });
+    const put = shared.kv.withCodec(jsonCodec).put('k', { plain, absent: undefined });
     await expect(put).resolves.toHaveProperty('version');
   });
 });

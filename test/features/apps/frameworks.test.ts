@@ -16,7 +16,7 @@ beforeAll(async () => {
 afterAll(() => cluster[Symbol.asyncDispose]());
 afterEach(() => vi.restoreAllMocks());
 
-const options = () => ({ endpoints: cluster.endpoints, timeoutMs: 40_000, strict: true });
+const options = () => ({ endpoints: cluster.endpoints, timeoutMs: 40_000 });
 
 test('an unstorage driver that is mounted by name opens its own connection, and closes it on dispose', async () => {
   await using kv = await connect(options());

@@ -6,7 +6,7 @@ import { startShop } from '../../../src/client/examples/shop/shop.js';
 
 const [endpoints = '', port = '', mailService = ''] = process.argv.slice(2);
 
-await using kv = await connect({ endpoints, timeoutMs: 30_000, strict: true });
+await using kv = await connect({ endpoints, timeoutMs: 30_000 });
 const shop = await startShop(kv, {
   port: Number(port),
   secret: 'only for this test',

@@ -31,7 +31,7 @@ test('advancing the clock by years frees no lock or leadership', async () => {
 });
 
 test('a store has key groups only if asked, and keeps them after a restart', async () => {
-  await using store = await startTestStore({ keyGroups: true, strict: true });
+  await using store = await startTestStore({ keyGroups: true });
   await store.kv.put('user/{42}/cart', 'v');
   await store.kill('n1');
   await store.restart('n1');

@@ -9,21 +9,21 @@
 // A _hidden field_ is stored, but omitted by the schema. A _spread copy_ is `{ ...object }`: the
 // SDK recognizes it by a tracking symbol, which only objects with hidden fields carry. A _clone_
 // has no such symbol. An object has _moved_ if the update writes it elsewhere and removes the
-// original. Then its hidden fields follow it. With `strict`, an update that may lose data fails
+// original. Then its hidden fields follow it. An update that may lose data fails
 // instead of warning.
 
 import { inspect } from 'node:util';
 import * as v from 'valibot';
-import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { json, jsonCodec, type Codec, type TransactionContext } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { HOUR_MS, upTo } from '../../support/shared-store.js';
-import { updateTexts, type Loose } from './update-texts.js';
+import { type Loose } from './update-texts.js';
 
 let store: TestStore;
 let namespaces = 0;
 beforeAll(async () => {
-  store = await startTestStore({ strict: true });
+  store = await startTestStore();
 });
 afterAll(() => store.close());
 
@@ -418,26 +418,12 @@ describe('within one value', () => {
   test.each<[string, string, Update]>([
     ['has another id', 'owner', () => ({ id: 2, name: 'b' })],
     ['was read in another field', 'lead', ({ b }) => b],
-  ])('an object that %s replaces the old one, with a warning', async (_name, field, pick) => {
-    using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    await using lenient = await store.connect({ strict: false });
-    const { kv, stored } = await prepare({ k: { [field]: ANN, b: B } }, json(roles), lenient);
-    const { value } = await kv.atomic('k', (old) => ({ ...old, [field]: pick(old) }));
-    expect(await stored('k')).toEqual([{ [field]: value[field], b: B }]);
-    expect(warn.mock.calls).toMatchObject([[expect.stringContaining(`value.${field}.hash`), {}]]);
-  });
-
-  test('a copy keeps its converted field although another item has the same generated id', () => {
-    using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    const codec = json(v.array(transformed(named, (item) => ({ id: item.name.length, ...item }))));
-    // `updateTexts` runs an update on stored JSON texts, without a cluster.
-    const { texts } = updateTexts(
-      ['[{"name":"a","price":150}]'],
-      codec,
-      ([a]) => [[Object.assign(a, { name: 'bb' }), { ...a, id: 2 }]],
-      /* strict */ false,
-    );
-    expect(texts).toEqual([JSON.stringify([1, 2].map((id) => ({ id, name: 'bb', price: 150 })))]);
+  ])('an object that %s cannot replace one with hidden fields', async (_name, field, pick) => {
+    const k = { [field]: ANN, b: B };
+    const { kv, stored } = await prepare({ k }, json(roles));
+    const update = kv.atomic('k', (old) => ({ ...old, [field]: pick(old) }));
+    await expect(update).rejects.toThrow(`value.${field}.hash`);
+    expect(await stored('k')).toEqual([k]);
   });
 
   test('a custom codec that stores plain JSON keeps the hidden fields of items', async () => {
@@ -601,8 +587,9 @@ describe('between the keys of a transaction', () => {
   });
 
   test('a move is refused if its copy was already read and updated', async () => {
-    await expect(storedAfter([copyToOther, rewrite('other'), deleteUser])).rejects.toThrow(
-      'before you read',
+    await expect(storedAfter([copyToOther, rewrite('other'), deleteUser])).rejects.toHaveProperty(
+      'advice',
+      expect.stringContaining('before you read'),
     );
   });
 });

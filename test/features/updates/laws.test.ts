@@ -6,14 +6,9 @@
 
 import fc from 'fast-check';
 import * as v from 'valibot';
-import { beforeEach, expect, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { json } from '../../../src/index.js';
-import { updateTexts, type Loose } from './update-texts.js';
-
-beforeEach(() => {
-  const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-  return () => warn.mockRestore();
-});
+import { updateTexts, updateUnlessRefused, type Loose } from './update-texts.js';
 
 const OPTIONS = { seed: 80, numRuns: 500 };
 
@@ -85,12 +80,7 @@ test("an update stores the callback's result, and a hidden field stays with its 
         places = applyEdits(returned, changes);
         return values;
       };
-      const { texts } = updateTexts(
-        toTexts(stored),
-        codecOf(v.object(FIELDS)),
-        update,
-        /* strict */ false,
-      );
+      const { texts } = updateUnlessRefused(toTexts(stored), codecOf(v.object(FIELDS)), update);
 
       const after = toArrays(texts.map((text) => JSON.parse(text as string)));
       expect(after.map((array) => array.map(withoutHidden))).toEqual(returned);
@@ -149,7 +139,7 @@ test('the next get reads what the callback returned, despite defaults, conversio
         applyEdits(toArrays(values), withoutClones),
         (returned = values)
       );
-      const { texts, values } = updateTexts(toTexts(stored), codec, update, /* strict */ false);
+      const { texts, values } = updateUnlessRefused(toTexts(stored), codec, update);
       expect(texts.map((text) => codec.decode(Buffer.from(text as string)))).toStrictEqual(values);
       expect(values).toStrictEqual(returned);
     }),
@@ -157,7 +147,7 @@ test('the next get reads what the callback returned, despite defaults, conversio
   );
 });
 
-test('computed fields never make an update fail, and its result is what the next get reads', () => {
+test('with computed fields, the result of an update is what the next get reads', () => {
   let clock = 0;
   const conversions = fc.subarray<(item: Loose) => Loose>([
     (item) => ({ ...item, price: item.price / 100 }),
@@ -190,7 +180,7 @@ test('computed fields never make an update fail, and its result is what the next
           if (!places.get(item) && 'id' in item) delete item.total;
         return values;
       };
-      const { texts, values } = updateTexts(toTexts(stored), codec, update, /* strict */ false);
+      const { texts, values } = updateUnlessRefused(toTexts(stored), codec, update);
 
       const decoded = texts.map((text) => codec.decode(Buffer.from(text as string)));
       // `age` differs on every read, so it cannot be compared.

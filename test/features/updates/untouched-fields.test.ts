@@ -1,14 +1,14 @@
 // A property test of updates through a schema. It makes the same random edits to a decoded record
 // and to its stored form, and the two must end up equal.
 //
-// `updateTexts` runs an update on stored JSON texts, without a cluster, and returns the new texts.
+// `updateUnlessRefused` runs an update on stored JSON texts, without a cluster, and returns the new texts.
 
 import fc from 'fast-check';
 import * as v from 'valibot';
-import { expect, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { parseJsonTree } from '../../../src/client/transactions/updates/json-tree.js';
 import { json } from '../../../src/index.js';
-import { updateTexts } from './update-texts.js';
+import { updateUnlessRefused } from './update-texts.js';
 
 type Generated<A> = A extends fc.Arbitrary<infer T> ? T : never;
 
@@ -118,18 +118,11 @@ const fromText = (text: string): unknown =>
   JSON.parse(text.replaceAll(/("id": ?)(\d{16,})/g, '$1"$2"'));
 
 test('an update stores what the same changes would make of the stored record', () => {
-  // Removing one item and adding another looks like a replacement, so the SDK warns of lost fields.
-  using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
   fc.assert(
     fc.property(storedRecords(2), fc.nat(1), features, edits, (stored, indent, chosen, changes) => {
       const text = toText(stored, indent);
       const update = (value: Stored) => [changes.reduce(apply, value)];
-      const [written] = updateTexts(
-        [text],
-        json(schemaWith(chosen)),
-        update,
-        /* strict */ false,
-      ).texts;
+      const [written] = updateUnlessRefused([text], json(schemaWith(chosen)), update).texts;
 
       const expected = changes.reduce(apply, fromText(text) as Stored);
       expect(fromText(written as string)).toEqual(expected);

@@ -6,7 +6,7 @@
 // 9007199254740993 (2 ** 53 + 1), which JavaScript rounds to 9007199254740992.
 
 import * as v from 'valibot';
-import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { json, jsonCodec, type Codec, type Kv } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { HOUR_MS, INVALID } from '../../support/shared-store.js';
@@ -17,10 +17,9 @@ let namespaces = 0;
 let tokens = 0;
 let ticks = 0;
 beforeAll(async () => {
-  store = await startTestStore({ strict: true });
+  store = await startTestStore();
 });
 afterAll(() => store.close());
-afterEach(() => void vi.restoreAllMocks());
 
 const newNamespace = (kv = store.kv): Kv<string> =>
   kv.with({ timeoutMs: 40_000 }).namespace(`${namespaces++}/`);
@@ -427,17 +426,5 @@ describe('an update fails without writing, and names the field,', () => {
       message: expect.stringContaining(message),
     });
     expect(await kv.get('k')).toBe(stored);
-  });
-
-  test('except that without strict, an unknown field is dropped with a warning', async () => {
-    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    await using lenient = await store.connect({ strict: false });
-    const stored = '[{"n":1,"h":"a"},{"n":5,"h":"b"}]';
-    expect(await storedAfter(stored, hidingItems, shifted, newNamespace(lenient))).toBe(
-      '[{"n":2},{"n":6}]',
-    );
-    expect(warn.mock.calls).toMatchObject([
-      [expect.stringContaining('value[0].h'), { code: 'QUORATE_LOSSY_JSON' }],
-    ]);
   });
 });

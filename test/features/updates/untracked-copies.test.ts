@@ -1,22 +1,16 @@
 // The SDK recognizes the spread copies of an object only if the object has hidden fields. A copy of
 // any other object looks like a new object, so the SDK must guess from its fields. These tests
-// cover when that guess refuses an update, warns or stays quiet.
+// cover when that guess refuses an update.
 //
 // Each row has a name, the stored values and the update, and then the field that the error names,
-// the values that are stored, or both.
+// or the values that are stored.
 //
-// A _fallback_ is what the schema reads in place of a stored value that it does not accept. With
-// `strict`, the SDK fails where it would otherwise warn.
+// A _fallback_ is what the schema reads in place of a stored value that it does not accept.
 
 import * as v from 'valibot';
-import { beforeEach, expect, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { json } from '../../../src/index.js';
 import { updateTexts, type Loose } from './update-texts.js';
-
-beforeEach(() => {
-  const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-  return () => warn.mockRestore();
-});
 
 type Update = (...values: Loose[]) => Loose[];
 
@@ -46,9 +40,9 @@ const changedCopy = (item: Loose) => ({ ...item, n: 9 });
 /** Removes the first item of a list, and renumbers the others. */
 const dropFirst: Update = (items) => [numbered(...items.slice(1))];
 
-function storedAfter(stored: unknown[], update: Update, strict: boolean): unknown[] {
+function storedAfter(stored: unknown[], update: Update): unknown[] {
   const before = stored.map((value) => JSON.stringify(value));
-  const { texts } = updateTexts(before, json(v.union([v.array(user), user])), update, strict);
+  const { texts } = updateTexts(before, json(v.union([v.array(user), user])), update);
   return texts.map((text) => text && JSON.parse(text));
 }
 
@@ -90,56 +84,49 @@ test.each<[string, unknown[], Update, string]>([
     (items) => dropFirst(structuredClone(items)),
     'value[1].hash',
   ],
-])('even without strict, an update fails if %s', (_name, stored, update, path) => {
-  expect(() => storedAfter(stored, update, /* strict */ false)).toThrow(path);
+])('an update fails if %s', (_name, stored, update, path) => {
+  expect(() => storedAfter(stored, update)).toThrow(path);
 });
 
-test.each<[string, unknown[], Update, string, unknown[]]>([
+test.each<[string, unknown[], Update, string]>([
   [
     'a reordered copy stores a fallback',
     [[PRO, BO]],
     ([cy, bo]) => [[bo, changedCopy(cy)]],
     'value[1].plan',
-    [[BO, changedCopy(FREE)]],
   ],
   [
     'a moved and renamed copy stores a fallback',
     [PRO, undefined],
     (cy) => [undefined, { ...cy, ...BO }],
     'value.plan',
-    [undefined, { ...FREE, ...BO }],
   ],
   [
     'swapped copies leave a stored value behind',
     [PRO, { ...FREE, ...BO }],
     (cy, bo) => [{ ...bo }, { ...cy }],
     'value.plan',
-    [{ ...PRO, ...BO }, FREE],
   ],
   [
     'a new item has the price that another reads as',
     [[DESK]],
     ([desk]) => [[desk, { name: 'pen', price: 100 }]],
     'value[1].price',
-    [[DESK, { ...DESK, name: 'pen' }]],
   ],
   [
     'a new item takes the position of one with a fallback',
     [[PRO]],
     () => [[{ ...FREE, ...BO }]],
     'value[0].plan',
-    [[{ ...PRO, ...BO }]],
   ],
   [
     'an item with a new id has the name and price of another',
     [numbered(DESK)],
     ([desk]) => [[desk, { id: 2, n: 1, name: 'desk', price: 100 }]],
     'value[1].price',
-    [numbered(DESK, DESK)],
   ],
-])('only with strict, an update fails if %s', (_name, stored, update, path, expected) => {
-  expect(() => storedAfter(stored, update, /* strict */ true)).toThrow(path);
-  expect(storedAfter(stored, update, /* strict */ false)).toEqual(expected);
+])('an update that may lose data fails if %s', (_name, stored, update, path) => {
+  expect(() => storedAfter(stored, update)).toThrow(path);
 });
 
 test.each<[string, unknown[], Update, unknown[]]>([
@@ -181,5 +168,5 @@ test.each<[string, unknown[], Update, unknown[]]>([
   ],
   ['the original of a copied fallback stays', [[PRO]], ([cy]) => [[cy, { ...cy }]], [[PRO, FREE]]],
 ])('nothing is reported if %s', (_name, stored, update, expected) => {
-  expect(storedAfter(stored, update, /* strict */ true)).toEqual(expected);
+  expect(storedAfter(stored, update)).toEqual(expected);
 });

@@ -134,7 +134,6 @@ async function testStore(): Promise<void> {
   await using store = await startTestStore({ strict: true });
   const misspelt = { timeoutMs: 20_000, ttl: 1 };
   await assert.rejects(store.kv.put('k', 'v', misspelt), { code: 'INVALID_ARGUMENT' });
-  await (await store.connect({ strict: false })).put('k', 'v');
 }
 
 async function embeddedNode(): Promise<void> {

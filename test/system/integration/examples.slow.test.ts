@@ -65,7 +65,7 @@ describe('the examples of the SDK', () => {
     // print `true`. The lines after them read the second page of 22 orders.
     const program = `
       import { connect } from 'quorate';
-      const root = await connect({ endpoints: '${cluster.endpoints.join(',')}', strict: true });
+      const root = await connect({ endpoints: '${cluster.endpoints.join(',')}' });
       const kv = root.namespace('modeling/');
       ${[...guide.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code).join('')}
       await kv.putMany(Array.from({ length: 22 }, (_, n) => ['order/42/' + (10 + n), '']));

@@ -224,7 +224,7 @@ import { startTestStore } from 'quorate/testing';
 let store, kv;
 beforeAll(async () => {
   store = await startTestStore({ nodes: 3 });
-  kv = await connect({ endpoints: store.endpoints, timeoutMs: 60_000, connectTimeoutMs: 60_000, strict: true });
+  kv = await connect({ endpoints: store.endpoints, timeoutMs: 60_000, connectTimeoutMs: 60_000 });
 }, 60_000);
 afterAll(async () => {
   await kv.close();
@@ -273,7 +273,7 @@ const NEXT_ROUTERS_FILES = {
   'web/visit.js': `
 import { connect, jsonCodec, KvError, SagaAbort } from 'quorate';
 
-const options = { timeoutMs: 60_000, connectTimeoutMs: 60_000, strict: true };
+const options = { timeoutMs: 60_000, connectTimeoutMs: 60_000 };
 
 export async function visit(id) {
   const kv = await (globalThis.kv ??= connect({ ...options, endpoints: process.env.ENDPOINTS }));
@@ -372,7 +372,7 @@ process.exit();
  */
 const NITRO_FILES = {
   'site/nitro.config.js': `
-const mount = { driver: 'quorate/unstorage', endpoints: process.env.ENDPOINTS, strict: true };
+const mount = { driver: 'quorate/unstorage', endpoints: process.env.ENDPOINTS };
 export default {
   preset: 'node-listener',
   compatibilityDate: '2025-01-01',

@@ -131,7 +131,9 @@ describe('typed JSON', () => {
         v.checkAsync(async () => true),
       ),
     });
-    expect(() => json(later).encode({ name: 'Ada' })).toThrow(/^schema: is asynchronous/);
+    expect(() => json(later).encode({ name: 'Ada' })).toThrow(
+      /threw on it, or the schema is asynchronous/,
+    );
     expect(() => json(bytesCodec as never)).toThrow(/^schema: must be a Standard Schema/);
   });
 });

@@ -19,7 +19,7 @@ import { withSimCluster } from '../../sim/world/sim-cluster.js';
 let store: TestStore;
 let namespaceCount = 0;
 beforeAll(async () => {
-  store = await startTestStore({ strict: true });
+  store = await startTestStore();
 });
 afterAll(() => store.close());
 afterEach(() => void vi.restoreAllMocks());

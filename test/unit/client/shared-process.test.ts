@@ -45,7 +45,7 @@ import { connect } from 'quorate';
 
 const { cache } = createRequire(import.meta.url);
 const hasGrpc = () => Object.keys(cache).some((file) => file.includes('grpc-js'));
-const kv = await connect(process.argv[1], { timeoutMs: 60_000, connectTimeoutMs: 60_000 });
+const kv = await connect({ endpoints: process.argv[1], timeoutMs: 60_000, connectTimeoutMs: 60_000 });
 await kv.put('a', 'read');
 for await (const { value } of kv.scan()) console.log(value);
 await kv.close();

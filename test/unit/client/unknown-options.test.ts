@@ -1,24 +1,21 @@
 // Tests the SDK's messages for options that it does not know, as callers in plain JavaScript may
-// pass them. A connection with `strict` refuses such a call, and any other connection warns.
+// pass them.
 
-import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { afterAll, beforeAll, expect, test } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
-import { connect, createClient, jsonCodec } from '../../../src/index.js';
+import { connect, createClient, json, jsonCodec } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 
 // oxlint-disable-next-line typescript/no-explicit-any -- these calls are those of plain JavaScript
 type Untyped = any;
 
 let store: TestStore;
-let strict: Untyped;
 beforeAll(async () => {
   store = await startTestStore();
-  strict = (await store.connect({ strict: true })).withCodec(jsonCodec);
 });
 afterAll(() => store.close());
-afterEach(() => void vi.restoreAllMocks());
 
 const first = (items: AsyncIterable<unknown>) => items[Symbol.asyncIterator]().next();
 const step = { name: 'a', run() {} };
@@ -34,7 +31,7 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
   ['"ttlSeconds". Did you mean ttlMs', (kv) => kv.put('k', 1, { ttlSeconds: 5 })],
   ['"expect". For a conditional write use cas', (kv) => kv.put('k', 1, { expect: 'absent' })],
   ['got number. put takes { ttlMs,', (kv) => kv.put('k', 1, 60)],
-  ['got string. put takes { ttlMs,', (kv) => kv.put('k', 1, 'EX', 60)],
+  ['put: has an argument too many (number)', (kv) => kv.put('k', 1, 'EX', 60)],
   ['put: unexpected argument (Date)', (kv) => kv.put('k', 1, new Date())],
   ['get: unexpected argument (AbortSignal)', (kv) => kv.get('k', AbortSignal.abort())],
   ['Did you mean consistency', (kv) => kv.get('k', { consistancy: 'ONE' })],
@@ -125,59 +122,65 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
   ],
   ['"namespace". Did you mean prefix', (kv) => new KeyvQuorate(kv, { namespace: 'n' } as Untyped)],
   ['quorateDriver: unknown option "base"', (kv) => quorateDriver(kv, { base: 'n' } as Untyped)],
-  ['"host". Did you mean endpoints', () => connect({ strict: true, host: 'x' } as Untyped)],
-  ['"node". Did you mean nodes', () => startTestStore({ strict: true, node: 3 } as Untyped)],
-  ['store.connect: unknown option "x"', () => store.connect({ strict: true, x: 1 } as Untyped)],
+  ['"host". Did you mean endpoints', () => connect({ host: 'x' } as Untyped)],
+  ['"node". Did you mean nodes', () => startTestStore({ node: 3 } as Untyped)],
+  ['store.connect: unknown option "x"', () => store.connect({ x: 1 } as Untyped)],
+  ['strict: cannot be turned off', () => connect({ strict: false } as Untyped)],
+  ['strict: cannot be turned off', () => startTestStore({ strict: false } as Untyped)],
+  ['strict: cannot be turned off', () => store.connect({ strict: false } as Untyped)],
+  [
+    'Call connect({ endpoints, ...options })',
+    () => (connect as Untyped)(store.endpoints, { timeoutMs: 1 }),
+  ],
+  ['connect: takes one argument', () => (connect as Untyped)(store.endpoints, 7101)],
+  ['createClient: takes one argument', () => (createClient as Untyped)(store.endpoints, {})],
+  ['json: unknown option "reviver"', () => (json as Untyped)(undefined, { reviver: same })],
+  [
+    'batch: unknown option "ttlMs"',
+    (kv) => kv.batch([{ type: 'put', key: 'k', value: 1 }], { ttlMs: 1 }),
+  ],
+  ['expect: unknown option "ttlMs"', (kv) => kv.cas('k', { expect: { value: 1, ttlMs: 1 } }, 2)],
+  ['cas: has an argument too many', (kv) => kv.cas('k', { expect: 'absent' }, 1, { ttlMs: 1 })],
+  ['It takes no callback', (kv) => kv.put('k', 1, {}, same)],
+  ['atomic: has an argument too many', (kv) => kv.atomic('k', () => 1, {}, { ttlMs: 1 })],
+  [
+    'deletePrefix: has an argument too many',
+    (kv) => kv.deletePrefix('k', undefined, { dryRun: true }),
+  ],
+  ['scan: has an argument too many', (kv) => kv.scan({}, { limit: 1 })],
+  [
+    'stream.append: has an argument too many',
+    (kv) => kv.stream('s').append([1], {}, { expected: 5 }),
+  ],
+  ['counter.add: has an argument too many', (kv) => kv.counter('k').add(1, {}, { ttlMs: 1 })],
+  [
+    'tx.put: has an argument too many',
+    (kv) => kv.transaction((tx: Untyped) => tx.put('k', 1, {}, { ttlMs: 1 })),
+  ],
+  [
+    'transaction.check: unknown option "ttlMs"',
+    (kv) => kv.transaction().check('k', 'absent', { ttlMs: 1 }),
+  ],
+  ['close: unknown option "timeoutMs"', (kv) => kv.close({ timeoutMs: 1 })],
 ];
 
-describe('a strict connection', () => {
-  test.each(MISTAKES)('refuses a call, writes nothing, and says: %s', async (words, call) => {
-    await expect((async () => call(strict))()).rejects.toMatchObject({
-      code: 'INVALID_ARGUMENT',
-      outcome: 'none',
-      message: expect.stringContaining(words),
-    });
-    expect(await store.kv.count('')).toBe(0);
+test.each(MISTAKES)('a call is refused, writes nothing, and says: %s', async (words, call) => {
+  await expect((async () => call(store.kv.withCodec(jsonCodec)))()).rejects.toMatchObject({
+    code: 'INVALID_ARGUMENT',
+    outcome: 'none',
+    message: expect.stringContaining(words),
   });
-
-  test('ignores an unknown option whose value is undefined', async () => {
-    expect(await strict.get('k', { ttl: undefined })).toBeUndefined();
-  });
+  expect(await store.kv.count('')).toBe(0);
 });
 
-describe('a connection that is not strict', () => {
-  test('carries out the call, and warns once for each name and method', async () => {
-    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    const kv: Untyped = store.kv;
-    for (let i = 0; i < 2; i++) {
-      await kv.put('k', 'v', { time_to_live: 1, ttl_ms: 1 });
-      await kv.counter('c').add(1, { ttl_ms: 1, ttlMs: 60_000 });
-      await kv.mergingSet('m', { timeout_ms: 1 }).add('a');
-    }
-    expect(await kv.get('k')).toBe('v');
-    expect(warn.mock.calls.map(([message]) => message)).toEqual([
-      expect.stringContaining('put: unknown option "time_to_live" is ignored. put takes {'),
-      'put: unknown option "ttl_ms" is ignored. Did you mean ttlMs (in milliseconds)?',
-      expect.stringContaining('counter.add: unknown option "ttl_ms"'),
-      expect.stringContaining('mergingSet: unknown option "timeout_ms"'),
-    ]);
-  });
+test('an unknown option whose value is undefined asks for nothing', async () => {
+  expect(await store.kv.get('k', { ttl: undefined } as Untyped)).toBeUndefined();
 });
 
-test.each([
-  ['connect', connect],
-  ['createClient', createClient],
-])('%s warns once of a second argument, and still ignores it', async (name, open: Untyped) => {
-  const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-  const call = async (extra: unknown) =>
-    open({ endpoints: '127.0.0.1:1', timeoutMs: -1, strict: true }, extra);
-  // The invalid timeout makes each call fail before it connects. A number causes no warning,
-  // because `addresses.map(connect)` passes an index.
-  await expect(call(0)).rejects.toThrow('timeoutMs');
-  expect(warn).not.toHaveBeenCalled();
-  for (const timeoutMs of [100, 200])
-    await expect(call({ timeoutMs })).rejects.toThrow('timeoutMs');
-  expect(warn.mock.calls.map(([text]) => text)).toEqual([
-    `${name}: the second argument is ignored. Call ${name}({ endpoints, ...options }).`,
-  ]);
+test('strict: true is accepted, and so is connect as the callback of map', async () => {
+  const options = [store.endpoints, { endpoints: store.endpoints, strict: true }];
+  for (const kv of await Promise.all<Untyped>(options.map(connect as Untyped))) {
+    expect(await kv.get('k')).toBeUndefined();
+    await kv.close('SIGTERM');
+  }
 });

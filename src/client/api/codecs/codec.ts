@@ -5,6 +5,7 @@ import { Buffer, isUtf8 } from 'node:buffer';
 import { asBuffer } from '../../../core/bytes.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { isBytes } from '../../../core/realms.js';
+import { checkLossless } from './lossy-json.js';
 
 /**
  * Serializes and deserializes values. If either method throws a KvError, its code and message are
@@ -59,7 +60,10 @@ export interface JsonCodec extends Codec<unknown> {
   readonly untyped: true;
 }
 
-/** Stores any JSON-serializable value. Use {@link json} for typed or schema-validated values. */
+/**
+ * Stores JSON, and refuses a value that JSON cannot hold whole, such as a Set or NaN. Use
+ * {@link json} for typed or schema-validated values.
+ */
 export const jsonCodec: JsonCodec = {
   name: 'json',
   untyped: true,
@@ -68,8 +72,8 @@ export const jsonCodec: JsonCodec = {
     if (text === undefined) {
       throw invalidArgument('value', `cannot be written as JSON, got ${typeOf(value)}`);
     }
-    // A promise serializes as `{}`, so only such text needs a second pass to look for one.
-    if (text.includes('{}')) JSON.stringify(value, rejectPromise);
+    // This comes second, because it would not end on a circular value.
+    checkLossless(value);
     return Buffer.from(text, 'utf8');
   },
   decode(bytes) {
@@ -84,13 +88,10 @@ export const jsonCodec: JsonCodec = {
 };
 
 /**
- * A marker property on the `encode` function of every JSON codec. `withLossCheck` uses it to
- * recognize JSON codecs. The symbol is global, so it works across copies of this package.
+ * A property on both functions of every JSON codec that holds its {@link JsonFormat}. The symbol is
+ * global, so it works across copies of this package.
  */
-export const WRITES_JSON = Symbol.for('quorate.writesJson');
-
-/** A property on the `decode` function of every JSON codec that holds its {@link JsonFormat}. */
-export const READS_JSON = Symbol.for('quorate.readsJson');
+const JSON_FORMAT = Symbol.for('quorate.jsonFormat');
 
 /**
  * The schema of a JSON codec, or `true` if it has none. Codecs with the same format decode the same
@@ -98,12 +99,20 @@ export const READS_JSON = Symbol.for('quorate.readsJson');
  */
 export type JsonFormat = object | true;
 
-/** Sets the two marker properties on the functions of `codec`, and returns `codec`. */
+/** Marks the functions of `codec` for {@link jsonFormatOf}, and returns `codec`. */
 export function markAsJson<V>(codec: Codec<V>, format: JsonFormat): Codec<V> {
-  Reflect.set(Reflect.get(codec, 'encode'), WRITES_JSON, true);
-  Reflect.set(Reflect.get(codec, 'decode'), READS_JSON, format);
+  Reflect.set(Reflect.get(codec, 'encode'), JSON_FORMAT, format);
+  Reflect.set(Reflect.get(codec, 'decode'), JSON_FORMAT, format);
   return codec;
 }
+
+/** Returns undefined for any other codec, including a JSON codec with one function replaced. */
+export function jsonFormatOf<V>(codec: Codec<V>): JsonFormat | undefined {
+  const { encode, decode } = codec as Record<'encode' | 'decode', object> as MarkedCodec;
+  return encode[JSON_FORMAT] && decode[JSON_FORMAT];
+}
+
+type MarkedCodec = Record<'encode' | 'decode', { readonly [JSON_FORMAT]?: JsonFormat }>;
 
 markAsJson(jsonCodec, true);
 
@@ -148,13 +157,6 @@ export function isThenable(value: unknown): value is PromiseLike<unknown> {
     value !== null &&
     typeof (value as Partial<PromiseLike<unknown>>).then === 'function'
   );
-}
-
-/** A `JSON.stringify` replacer that throws if it meets a promise. */
-function rejectPromise(key: string, value: unknown): unknown {
-  if (!isThenable(value)) return value;
-  const place = key === '' ? 'is a promise' : `contains a promise at ${JSON.stringify(key)}`;
-  throw invalidArgument('value', `${place}: await it first`);
 }
 
 /** Returns the class or type name of a value, for error messages. */

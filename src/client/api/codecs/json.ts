@@ -1,4 +1,5 @@
 import { invalidArgument } from '../../../core/errors.js';
+import { checkNoExtra } from '../unknown-options.js';
 import { isThenable, jsonCodec, markAsJson, typeOf, type Codec } from './codec.js';
 
 /**
@@ -30,7 +31,9 @@ const MAX_LISTED_ISSUES = 3;
  * Without a schema, values are not validated at runtime. With a schema, reads return the schema's
  * output, and a write is rejected if the value would fail validation when read back.
  */
-export function json<V>(schema?: StandardSchema<V>): Codec<V> {
+export function json<V>(schema?: StandardSchema<V>): Codec<V>;
+export function json<V>(schema?: StandardSchema<V>, extra?: unknown): Codec<V> {
+  checkNoExtra('json', extra);
   if (schema === undefined) return jsonCodec as Codec<V>;
   checkSchema(schema);
   const decode = (bytes: Uint8Array): V => parseWith(schema, 'value', jsonCodec.decode(bytes));
@@ -54,9 +57,10 @@ export function parseWith<V>(schema: StandardSchema<V>, field: string, value: un
   if (isThenable(result)) {
     // Nobody awaits the promise. Without a handler its rejection would end the process.
     result.then(undefined, () => undefined);
+    // zod also returns a promise, a rejected one, if a transform or refinement throws.
     throw invalidArgument(
-      'schema',
-      'is asynchronous; a codec needs a schema that validates synchronously',
+      field,
+      'cannot be validated: either a transform or refinement of the schema threw on it, or the schema is asynchronous, which a codec does not support',
     );
   }
   if (result.issues === undefined) return result.value;

@@ -1,71 +1,27 @@
-// Detects data that `JSON.stringify` would silently lose, such as a Set, NaN or a Buffer, whenever
-// the application writes a value with a JSON codec. A loss causes a process warning, or an error if
-// the connection has the `strict` option.
+// Finds data that `JSON.stringify` would drop or change, such as a Set, NaN or a private field.
 
 import { invalidArgument } from '../../../core/errors.js';
-import { getSharedGlobal, tagOf } from '../../../core/realms.js';
-import { READS_JSON, typeOf, WRITES_JSON, type Codec, type JsonFormat } from './codec.js';
+import { tagOf } from '../../../core/realms.js';
 
 /** The field names and array indexes that lead to a part of a value. */
 export type JsonPath = readonly (string | number)[];
 
-/** A part of a value that JSON writes as `{}` or `null`, or otherwise cannot give back. */
+/** A part of a value that JSON cannot give back. */
 interface Loss {
   readonly path: JsonPath;
-  /** A description for the message, such as "a Set" or "NaN". */
-  readonly description: string;
+  /** Continues the sentence "value.x is ...". */
+  readonly problem: string;
 }
 
-const ADVICE = 'Store a plain object, an array, a string or a finite number in its place.';
-/**
- * Bounds the set of emitted warnings. Paths may contain ids, so there can be any number of them.
- */
-const MAX_WARNINGS = 100;
-const warned = getSharedGlobal('lossyJsonWarnings', new Set<string>());
 const NO_PATH: JsonPath = [];
+const PLAIN_ADVICE = 'Store a plain object, an array, a string or a finite number in its place.';
+const CLASS_ADVICE = 'Store a plain object in its place, or give its class a toJSON method.';
 
-interface CheckedCodec<V> extends Codec<V> {
-  /** The codec's schema, or `true` for JSON without a schema. */
-  readonly [READS_JSON]?: JsonFormat | undefined;
-}
-
-/**
- * Wraps a JSON codec so that it warns, once per path, about values that would be lost, or rejects
- * them if `strict` is set. Other codecs are returned unchanged. A codec cannot do this itself,
- * because `strict` is an option of the connection.
- */
-export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
-  // Only a JSON codec has the marker symbol `WRITES_JSON` on its `encode` method.
-  if (!(WRITES_JSON in Reflect.get(codec, 'encode'))) return codec;
-  const checked: CheckedCodec<V> = {
-    name: codec.name,
-    encode(value) {
-      // Encode first: it rejects circular values, on which `findLoss` would never end.
-      const bytes = codec.encode(value);
-      reportLoss(value, NO_PATH, strict);
-      return bytes;
-    },
-    decode: (bytes) => codec.decode(bytes),
-    // A JSON codec keeps its schema on `decode`. Copy the schema for `jsonFormatOf`.
-    [READS_JSON]: Reflect.get(Reflect.get(codec, 'decode'), READS_JSON) as JsonFormat | undefined,
-  };
-  return checked;
-}
-
-/** Returns the format of a codec from {@link withLossCheck}, or undefined for a custom codec. */
-export function jsonFormatOf<V>(codec: CheckedCodec<V>): JsonFormat | undefined {
-  return codec[READS_JSON];
-}
-
-/** Reports the first part of `value` that JSON cannot hold. `path` leads to `value` itself. */
-export function reportLoss(value: unknown, path: JsonPath, strict: boolean): void {
+/** Throws INVALID_ARGUMENT if JSON would lose a part of `value`. `path` leads to `value` itself. */
+export function checkLossless(value: unknown, path: JsonPath = NO_PATH): void {
   const loss = findLoss(value);
   if (loss === undefined) return;
-  const location = formatPath([...path, ...loss.path]);
-  reportLossyWrite(
-    `${location} is ${loss.description}, which JSON cannot represent. ${ADVICE}`,
-    strict,
-  );
+  throw invalidArgument('value', `${formatPath([...path, ...loss.path])} is ${loss.problem}`);
 }
 
 /** Formats a path as in `value.items[3].tags`. */
@@ -76,78 +32,115 @@ export function formatPath(path: JsonPath): string {
   return `value${steps.join('')}`;
 }
 
-/** Warns once about `problem`, or throws if `strict`. */
-export function reportLossyWrite(problem: string, strict: boolean): void {
-  if (strict) throw invalidArgument('value', problem);
-  // Paths that differ only in digits, such as array indexes, share one warning.
-  const warningKey = problem.replaceAll(/\d+/g, '');
-  if (warned.has(warningKey) || warned.size === MAX_WARNINGS) return;
-  warned.add(warningKey);
-  process.emitWarning(problem, {
-    type: 'QuorateWarning',
-    code: 'QUORATE_LOSSY_JSON',
-    detail: 'The value is stored anyway. connect({ strict: true }) makes this an error.',
-  });
-}
-
 /**
  * Returns the first part of `value` that JSON would lose. `key` is passed to `toJSON`, as
- * `JSON.stringify` does. This runs on every write, so it allocates nothing unless it finds a loss.
+ * `JSON.stringify` does. This runs on every write of JSON.
  */
 export function findLoss(value: unknown, key: string | number = ''): Loss | undefined {
-  if (typeof value === 'number')
-    return Number.isFinite(value) ? undefined : createLoss(String(value));
-  if (typeof value !== 'object' || value === null) return undefined;
+  if (typeof value !== 'object' || value === null) return findLossInPrimitive(value);
   const { toJSON } = value as { toJSON?: unknown };
-  if (typeof toJSON !== 'function') return findLossInChildren(value);
+  if (typeof toJSON !== 'function') return findLossInObject(value);
   // A Buffer has `toJSON`, but is read back as a plain object.
-  if (ArrayBuffer.isView(value)) return createLoss('a Buffer');
-  if (tagOf(value) === 'Date')
-    return Number.isNaN(+value) ? createLoss('an invalid Date') : undefined;
+  if (ArrayBuffer.isView(value)) return createLoss('a Buffer', 'Store it as a Base64 string.');
+  if (tagOf(value) === 'Date' && Number.isNaN(+value)) return createLoss('an invalid Date');
   const serialized: unknown = toJSON.call(value, String(key));
-  return typeof serialized === 'object' && serialized
-    ? findLossInChildren(serialized)
-    : findLoss(serialized, key);
+  if (serialized === undefined && typeof key === 'number') return createLoss('undefined');
+  return typeof serialized === 'object' && serialized !== null
+    ? findLossInObject(serialized)
+    : findLossInPrimitive(serialized);
 }
 
-function findLossInChildren(value: object): Loss | undefined {
-  if (Array.isArray(value)) {
-    for (let index = 0; index < value.length; index++) {
-      const item: unknown = value[index];
-      // `JSON.stringify` omits these values from an object, but turns them into null in an array.
-      const isNull = item === undefined || typeof item === 'function' || typeof item === 'symbol';
-      const loss = isNull
-        ? createLoss(item === undefined ? 'undefined' : `a ${typeof item}`)
-        : findLoss(item, index);
-      if (loss !== undefined) return { ...loss, path: [index, ...loss.path] };
-    }
-    return undefined;
-  }
-  if (value.constructor !== Object && hidesContent(value)) {
-    const type = typeOf(value);
-    return createLoss(`${/^[AEIO]/.test(type) ? 'an' : 'a'} ${type}`);
-  }
+function findLossInPrimitive(value: unknown): Loss | undefined {
+  if (typeof value === 'number')
+    return Number.isFinite(value) ? undefined : createLoss(String(value));
+  if (typeof value === 'function') return createLoss('a function', 'Call it, or leave it out.');
+  return typeof value === 'symbol' ? createLoss('a symbol') : undefined;
+}
+
+function findLossInObject(value: object): Loss | undefined {
+  if (Array.isArray(value)) return findLossInArray(value);
+  const loss = findHiddenContent(value);
+  if (loss !== undefined) return loss;
   for (const name in value) {
     const part = (value as Record<string, unknown>)[name];
     // Skip the most common fields, which are never lost.
-    if (typeof part === 'string' || Number.isFinite(part)) continue;
-    if (!Object.hasOwn(value, name)) continue;
-    const loss = findLoss(part, name);
-    if (loss) return { ...loss, path: [name, ...loss.path] };
+    if (typeof part === 'string' || Number.isFinite(part) || !Object.hasOwn(value, name)) continue;
+    const partLoss = findLoss(part, name);
+    if (partLoss !== undefined) return below(name, partLoss);
   }
   return undefined;
 }
 
-/** Whether `value` is a built-in object whose content is not in its fields, such as a Set. */
-export function hidesContent(value: object): boolean {
-  const tag = tagOf(value);
-  // JSON writes these types in full: ordinary objects, and boxed primitives.
-  if (tag === 'Object' || tag === 'Number' || tag === 'String' || tag === 'Boolean') return false;
-  // An error loses its message, and a typed array its type. Any other object without fields, such
-  // as a Map, would be written as `{}`.
-  return tag === 'Error' || ArrayBuffer.isView(value) || Object.keys(value).length === 0;
+function findLossInArray(items: readonly unknown[]): Loss | undefined {
+  for (let index = 0; index < items.length; index++) {
+    const item = items[index];
+    // JSON omits an undefined field, which then reads as undefined. But an item becomes null.
+    const loss = item === undefined ? createLoss('undefined') : findLoss(item, index);
+    if (loss !== undefined) return below(index, loss);
+  }
+  // `Object.keys` would create a string for each index.
+  if (Object.values(items).length <= items.length) return undefined;
+  const name = JSON.stringify(Object.keys(items)[items.length]);
+  return createLoss(`an array with the field ${name}`, 'Store [...array], or an object.');
 }
 
-function createLoss(description: string): Loss {
-  return { path: NO_PATH, description };
+/** Returns a loss if an object that is no array has content outside its own fields. */
+export function findHiddenContent(value: object): Loss | undefined {
+  const prototype = Object.getPrototypeOf(value) as object | null;
+  if (prototype === Object.prototype || prototype === null) return undefined;
+  const tag = tagOf(value);
+  // JSON writes these as the primitives that they hold.
+  if (tag === 'Number' || tag === 'String' || tag === 'Boolean')
+    return findLossInPrimitive(value.valueOf());
+  if (tag === 'Promise') return { path: NO_PATH, problem: 'a promise: await it first' };
+  const name = (value.constructor as { name?: string } | undefined)?.name || 'object';
+  const kind = `${/^[AEIO]/i.test(name) ? 'an' : 'a'} ${name}`;
+  // The content of a built-in object, such as a Map or an Error, is not in its fields.
+  if (tag !== 'Object') return createLoss(kind);
+  const { hidden, hasMethods } = inspectPrototype(prototype);
+  if (hidden !== undefined) return createLoss(`${kind} with ${hidden}`, CLASS_ADVICE);
+  const isOpaque = hasMethods && Object.keys(value).length === 0;
+  return isOpaque ? createLoss(`${kind} without public fields`, CLASS_ADVICE) : undefined;
+}
+
+/** What a prototype and its ancestors give to their instances. */
+interface Inheritance {
+  /** Describes state that is not in an instance's own fields. */
+  readonly hidden: string | undefined;
+  readonly hasMethods: boolean;
+}
+
+const NOTHING_INHERITED: Inheritance = { hidden: undefined, hasMethods: false };
+const inheritances = new WeakMap<object, Inheritance>();
+/**
+ * Private fields cannot be reflected on, so they are found in the source of their class: as
+ * `this.#name`, or as the helper call that TypeScript, esbuild, Babel and SWC compile that to.
+ */
+const PRIVATE_FIELD = /\.#[\p{ID_Start}_$]|_(?:class_?)?private_?(?:field|add)/iu;
+
+function inspectPrototype(prototype: object | null): Inheritance {
+  // Only the `Object.prototype` of a realm has this method of its own.
+  if (prototype === null || Object.hasOwn(prototype, 'isPrototypeOf')) return NOTHING_INHERITED;
+  const known = inheritances.get(prototype);
+  if (known !== undefined) return known;
+  let { hidden, hasMethods } = inspectPrototype(Object.getPrototypeOf(prototype) as object | null);
+  for (const [name, member] of Object.entries(Object.getOwnPropertyDescriptors(prototype))) {
+    if (member.get !== undefined) hidden = `the getter ${JSON.stringify(name)}`;
+    else if (typeof member.value !== 'function') {
+      if (member.enumerable) hidden = `the inherited field ${JSON.stringify(name)}`;
+    } else if (name !== 'constructor') hasMethods = true;
+    else if (PRIVATE_FIELD.test(Function.prototype.toString.call(member.value)))
+      hidden ??= 'private fields';
+  }
+  const inheritance = { hidden, hasMethods };
+  inheritances.set(prototype, inheritance);
+  return inheritance;
+}
+
+function createLoss(description: string, advice = PLAIN_ADVICE): Loss {
+  return { path: NO_PATH, problem: `${description}, which JSON cannot represent. ${advice}` };
+}
+
+function below(step: string | number, loss: Loss): Loss {
+  return { ...loss, path: [step, ...loss.path] };
 }

@@ -137,11 +137,8 @@ export interface ClientOptions<V = string> extends KvDefaults {
    * across all nodes. Default: no tracing.
    */
   readonly trace?: TraceApi | undefined;
-  /**
-   * Rejects a call with INVALID_ARGUMENT if it has an unknown option, or a value that JSON cannot
-   * represent, such as a Set or NaN. Default: false, which only emits a process warning.
-   */
-  readonly strict?: boolean | undefined;
+  /** Changes nothing, because every connection refuses unknown options. Default: true. */
+  readonly strict?: true | undefined;
 }
 
 export interface ConnectOptions<V = string> extends ClientOptions<V> {

@@ -143,7 +143,7 @@ if (demo === undefined) {
   process.exit(2);
 }
 
-await using root = await connect({ endpoints, strict: true });
+await using root = await connect(endpoints);
 const scratch = root.namespace(`example-${name}/${randomUUID()}/`);
 await demo(scratch);
 await scratch.deletePrefix('');

@@ -5,7 +5,7 @@ import { EventEmitter, once } from 'node:events';
 import { connect } from 'quorate';
 import { startShop, type ShopOptions } from './shop.js';
 
-await using root = await connect({ endpoints: process.argv[2] ?? '127.0.0.1:7101', strict: true });
+await using root = await connect(process.argv[2] ?? '127.0.0.1:7101');
 const kv = root.namespace(`example-shop/${randomUUID()}/`);
 await kv.put('price/lamp', '30');
 await kv.put('price/desk', '200');

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from 'quorate';
 import { startTracker } from './tracker.js';
 
-await using root = await connect({ endpoints: process.argv[2] ?? '127.0.0.1:7101', strict: true });
+await using root = await connect(process.argv[2] ?? '127.0.0.1:7101');
 const kv = root.namespace(`example-tracker/${randomUUID()}/`);
 const [first, second] = [startTracker(kv), startTracker(kv)];
 

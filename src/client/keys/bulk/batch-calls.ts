@@ -15,15 +15,14 @@ import type {
 import { rejectIfFull } from '../../requests/admission.js';
 import { ClientGet } from '../../requests/get.js';
 import { checkNoLifetime, planBatchItem, type RequestPlan } from '../../requests/request-plan.js';
-import type { Connection } from '../../connection/connection.js';
 import { toUnsentError } from '../../requests/failure-summary.js';
 import {
-  reportUnknown,
+  checkNames,
   listOptions,
   REQUEST,
   LIFETIME,
   checkOptions,
-  reportExtra,
+  checkNoExtra,
 } from '../../api/unknown-options.js';
 import { ClientWrite } from '../../requests/requests.js';
 import { GET_OPTIONS, PUT_OPTIONS } from '../single-key.js';
@@ -32,12 +31,7 @@ import { Batch, throwFirstFailure } from './batch.js';
 
 type Item<Type> = Extract<BatchOperation<unknown>, { type: Type }>;
 
-// The option names that `batch` accepts. Those after the array are not in the public type.
-const BATCH_OPTIONS = listOptions<BatchOptions>()(
-  [...REQUEST, 'receipt'],
-  ...LIFETIME,
-  'minVersion',
-);
+const BATCH_OPTIONS = listOptions<BatchOptions>()([...REQUEST, 'receipt']);
 const ITEM_OPTIONS = {
   get: listOptions<Item<'get'>>()(['type', 'key']),
   put: listOptions<Item<'put'>>()(['type', 'key', 'value', 'version', ...LIFETIME]),
@@ -56,7 +50,7 @@ export async function getMany<V>(
   keys: Iterable<Key>,
   options?: ReadOptions,
 ): Promise<(V | undefined)[]> {
-  checkOptions(view.connection, 'getMany', GET_OPTIONS, options);
+  checkOptions('getMany', GET_OPTIONS, options);
   const plan = view.buildPlan(view.profile.read, options);
   const rejection = rejectIfFull(view.connection, 'get', plan);
   if (rejection !== undefined) return rejection;
@@ -81,7 +75,7 @@ export async function putMany<V>(
   entries: Iterable<readonly [Key, V]>,
   options?: Omit<PutOptions, 'version'>,
 ): Promise<Written[]> {
-  checkOptions(view.connection, 'putMany', PUT_OPTIONS, options);
+  checkOptions('putMany', PUT_OPTIONS, options);
   const plan = view.buildPlan(view.profile.write, options);
   if (plan.version !== undefined) {
     throw invalidArgument(
@@ -95,7 +89,7 @@ export async function putMany<V>(
     withErrorPath(`entries[${index}]`, () => {
       if (!Array.isArray(entry)) throw invalidArgument('entry', 'must be a [key, value] pair');
       const [key, value, extra] = entry as readonly [Key, V, unknown?];
-      reportExtra(view.connection, 'an entry of putMany', extra);
+      checkNoExtra('an entry of putMany', extra);
       return [view.storedKey(key), view.encodeCopy(value)] as const;
     }),
   );
@@ -116,13 +110,13 @@ export async function runBatch<V>(
   operations: readonly BatchOperation<V>[],
   options?: BatchOptions,
 ): Promise<BatchResult<V>[]> {
-  checkOptions(view.connection, 'batch', BATCH_OPTIONS, options);
+  checkOptions('batch', BATCH_OPTIONS, options);
   const { profile } = view;
   const readPlan = view.buildPlan(profile.read, options);
   const read: RequestPlan = { ...readPlan, signal: undefined };
   const write: RequestPlan = { ...view.buildPlan(profile.write, options), signal: undefined };
   const operationList = Array.from(checkIterable('operations', operations));
-  operationList.forEach((operation, index) => checkItem(view.connection, operation, index));
+  operationList.forEach((operation, index) => checkItem(operation, index));
   // Under overload, `batch` does not reject. It reports the error as the result of every item.
   const rejection = rejectIfFull(view.connection, 'put', write);
   if (rejection !== undefined) {
@@ -155,11 +149,11 @@ export async function runBatch<V>(
  * Checks an item's shape and option names. An error here fails the whole batch before anything is
  * sent.
  */
-function checkItem(connection: Connection, item: BatchOperation<unknown>, index: number): void {
+function checkItem(item: BatchOperation<unknown>, index: number): void {
   checkObject(`operations[${index}]`, item);
   const { type } = item;
   if (type === 'get' || type === 'put' || type === 'delete')
-    reportUnknown(connection, `a ${type} in a batch`, ITEM_OPTIONS[type], item);
+    checkNames(`a ${type} in a batch`, ITEM_OPTIONS[type], item);
 }
 
 /**

@@ -24,7 +24,7 @@ export async function countPrefix<V>(
   prefix: Key,
   options: PrefixOptions,
 ): Promise<number> {
-  checkOptions(view.connection, 'count', PREFIX_OPTIONS, options);
+  checkOptions('count', PREFIX_OPTIONS, options);
   return runSteps(view, (stepView) => scanAndCount(stepView, prefix, options));
 }
 
@@ -33,7 +33,7 @@ export async function deletePrefix<V>(
   prefix: Key,
   options: PrefixOptions,
 ): Promise<number> {
-  checkOptions(view.connection, 'deletePrefix', PREFIX_OPTIONS, options);
+  checkOptions('deletePrefix', PREFIX_OPTIONS, options);
   if (prefixKey(view.prefix, prefix, 'prefix').length === 0) {
     throw invalidArgument('prefix', 'is empty, which would delete all keys in the cluster');
   }

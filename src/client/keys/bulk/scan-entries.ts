@@ -50,7 +50,7 @@ export async function* scanView<V>(
   mode?: ScanMode,
   spare?: number,
 ): AsyncGenerator<ScannedPage, void, void> {
-  checkOptions(view.connection, 'scan', SCAN_OPTIONS, options);
+  checkOptions('scan', SCAN_OPTIONS, options);
   const { read } = view.profile;
   // Scans do not support LINEARIZABLE. As a default it falls back to QUORUM; as an explicit
   // option it is rejected.

@@ -26,7 +26,13 @@ import { throwIfCancelled } from '../../../core/signals.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from '../../api/types/patterns.js';
 import type { View } from '../view.js';
 import { isOnMajority, SeenVersions, type SeenKey } from './seen-versions.js';
-import { checkOptions, listOptions, DEADLINE } from '../../api/unknown-options.js';
+import {
+  checkOptions,
+  listOptions,
+  DEADLINE,
+  checkNothingAfter,
+  checkNoExtra,
+} from '../../api/unknown-options.js';
 
 const SESSION_OPTIONS = listOptions<SessionOptions>()(['token', 'maxStaleMs']);
 const SESSION_GET_OPTIONS = listOptions<SessionReadOptions>()([
@@ -62,7 +68,7 @@ export class SessionKv<V> implements KvSession<V> {
   #didEvictionFail = false;
 
   constructor(view: View<V>, options: SessionOptions) {
-    checkOptions(view.connection, 'session', SESSION_OPTIONS, options);
+    checkOptions('session', SESSION_OPTIONS, options);
     // `isStep` lets the requests of a running call go out even while the connection closes.
     this.#kv = view.withCodec(bytesCodec).withPlan({ isStep: true }).toKv();
     this.#view = view;
@@ -88,13 +94,19 @@ export class SessionKv<V> implements KvSession<V> {
     return this.#loadedVersions;
   }
 
-  async get(key: Key, options?: SessionReadOptions): Promise<V | undefined> {
+  async get(key: Key, options?: SessionReadOptions, extra?: unknown): Promise<V | undefined> {
+    checkNothingAfter('session.get', extra);
     return (await this.getEntry(key, options))?.value;
   }
 
-  async getEntry(key: Key, options: SessionReadOptions = {}): Promise<Entry<V> | undefined> {
+  async getEntry(
+    key: Key,
+    options: SessionReadOptions = {},
+    extra?: unknown,
+  ): Promise<Entry<V> | undefined> {
+    checkNothingAfter('session.getEntry', extra);
     const { connection, entryReader } = this.#view;
-    checkOptions(connection, 'session.get', SESSION_GET_OPTIONS, options);
+    checkOptions('session.get', SESSION_GET_OPTIONS, options);
     const maxStaleMs = parseMaxStaleMs(options) ?? this.#maxStaleMs;
     return this.#withKey(key, options, (seen) => {
       const isStale =
@@ -104,7 +116,8 @@ export class SessionKv<V> implements KvSession<V> {
     });
   }
 
-  async put(key: Key, value: V, options?: PutOptions): Promise<Written> {
+  async put(key: Key, value: V, options?: PutOptions, extra?: unknown): Promise<Written> {
+    checkNothingAfter('session.put', extra);
     // Copy the value now, because the caller may modify it while the write waits for an eviction.
     const bytes = new Uint8Array(encodeValue(this.#view.codec, value));
     return this.#write(key, options, (unprefixedKey) =>
@@ -112,11 +125,13 @@ export class SessionKv<V> implements KvSession<V> {
     );
   }
 
-  delete(key: Key, options?: WriteOptions): Promise<Written> {
+  async delete(key: Key, options?: WriteOptions, extra?: unknown): Promise<Written> {
+    checkNothingAfter('session.delete', extra);
     return this.#write(key, options, (unprefixedKey) => this.#kv.delete(unprefixedKey, options));
   }
 
-  async token(): Promise<string> {
+  async token(extra?: unknown): Promise<string> {
+    checkNoExtra('session.token', extra);
     const { connection, profile } = this.#view;
     // `track` makes `close` wait for this task. It also runs the task after `close`, so a token
     // that needs no request is still available then.

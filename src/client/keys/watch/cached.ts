@@ -64,7 +64,7 @@ type ChangeIterator = AsyncIterableIterator<WatchChange<Uint8Array>>;
 export async function openCache<V>(view: View<V>, options: CachedOptions<V>): Promise<Cached<V>> {
   const { connection } = view;
   const kv = view.withCodec(bytesCodec).toKv();
-  checkOptions(connection, 'cached', CACHED_OPTIONS, options);
+  checkOptions('cached', CACHED_OPTIONS, options);
   const { prefix, gte, lt, key, consistency, signal, timeoutMs } = options;
   const { serveStale = false, onChange, onError } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_LOAD_TIMEOUT_MS);

@@ -128,7 +128,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   #start(): Plan {
-    checkOptions(this.#view.connection, 'watch', WATCH_OPTIONS, this.options);
+    checkOptions('watch', WATCH_OPTIONS, this.options);
     const { from = 'everything', expiry = false, signal } = this.options;
     if (checkFlag('expiry', expiry)) this.#decoder.enableExpiryEvents();
     if (typeof from !== 'string') throw createInvalidFromError();

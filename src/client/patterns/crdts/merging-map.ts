@@ -29,7 +29,7 @@ export function createMergingMap<T>({ kv: keys, connection }: PatternContext): M
     (await observe(buildFieldPrefix(field))).map(({ value }) => value);
   return {
     async set(field, input) {
-      const value = cloneJson(input, connection.strict);
+      const value = cloneJson(input);
       const observed = await observe(buildFieldPrefix(field));
       // The put comes first, so that a failure before the removal leaves the field with a value.
       await kv.put(buildFieldPrefix(field) + connection.randomId(), value);

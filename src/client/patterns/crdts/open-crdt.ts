@@ -1,7 +1,7 @@
 // The setup that `kv.mergingCounter`, `kv.mergingSet` and `kv.mergingMap` share.
 
 import type { KvDefaults } from '../../api/types/options.js';
-import { reportExtra } from '../../api/unknown-options.js';
+import { checkNoExtra } from '../../api/unknown-options.js';
 import type { View } from '../../keys/view.js';
 import {
   type PatternContext,
@@ -14,7 +14,7 @@ const KINDS = { mergingCounter: 'counter', mergingSet: 'set', mergingMap: 'map' 
 
 /**
  * Builds an object of async methods that take no options, and wraps each method so that `close`
- * waits for it and an unexpected extra argument is reported. The methods' parameters must have no
+ * waits for it and an unexpected extra argument is refused. The methods' parameters must have no
  * defaults, because `Function.length` does not count those.
  */
 export function openCrdt<T extends object>(
@@ -31,7 +31,7 @@ export function openCrdt<T extends object>(
       key,
       async (...args: unknown[]) => {
         // `args[method.length]` is the first argument beyond the method's parameters.
-        reportExtra(connection, `${type}.${key}`, args[method.length]);
+        checkNoExtra(`${type}.${key}`, args[method.length]);
         return connection.call(() => method(...args));
       },
     ],

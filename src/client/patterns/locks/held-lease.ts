@@ -1,4 +1,5 @@
 import type { Leadership, Lock } from '../../api/types/linearizable.js';
+import { checkListenerOptions } from '../../api/unknown-options.js';
 import type { Lease } from './lease.js';
 
 /**
@@ -23,7 +24,8 @@ class HeldLease {
     return this.#lease.held;
   }
 
-  release(): Promise<boolean> {
+  async release(extra?: unknown): Promise<boolean> {
+    checkListenerOptions('release', extra);
     return this.#lease.release();
   }
 
@@ -50,7 +52,8 @@ export class HeldLeadership extends HeldLease implements Leadership {
     super(lease);
   }
 
-  resign(): Promise<boolean> {
+  async resign(extra?: unknown): Promise<boolean> {
+    checkListenerOptions('resign', extra);
     return this.release();
   }
 }

@@ -21,7 +21,7 @@ import type { Election, Lock, LockOptions } from '../../api/types/linearizable.j
 import type { Connection } from '../../connection/connection.js';
 import { LeaseHeldError, acquireLease } from './acquire-lease.js';
 import { observeLeaders } from './observe-leaders.js';
-import { checkOptions, listOptions } from '../../api/unknown-options.js';
+import { checkOptions, listOptions, checkNothingAfter } from '../../api/unknown-options.js';
 
 const LOCK_OPTIONS = listOptions<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']);
 const TRY_LOCK_OPTIONS = listOptions<Parameters<Kv<unknown>['tryLock']>[1]>()([
@@ -61,14 +61,14 @@ export class Leases {
   }
 
   async lock(name: string, options: LockOptions): Promise<Lock> {
-    checkOptions(this.#connection, 'lock', LOCK_OPTIONS, options);
+    checkOptions('lock', LOCK_OPTIONS, options);
     this.#connection.checkOpen();
     const config = buildLeaseConfig('lock', name, options);
     return new HeldLock(name, await acquireLease(this.#kv, this.#connection, config));
   }
 
   async tryLock(name: string, options: LockOptions): Promise<Lock | undefined> {
-    checkOptions(this.#connection, 'tryLock', TRY_LOCK_OPTIONS, options);
+    checkOptions('tryLock', TRY_LOCK_OPTIONS, options);
     const config = buildLeaseConfig('lock', name, {
       ...options,
       signal: options.signal,
@@ -111,19 +111,21 @@ export class Leases {
   /** An election is a lock whose record also has the leader's `value`. */
   election(name: string, options: Pick<LockOptions, 'ttlMs'>): Election {
     const [kv, connection] = [this.#kv, this.#connection];
-    checkOptions(connection, 'election', ELECTION_OPTIONS, options);
+    checkOptions('election', ELECTION_OPTIONS, options);
     const config = buildLeaseConfig('election', name, options);
     return {
       name,
-      async campaign(value, campaignOptions = {}) {
-        checkOptions(connection, 'election.campaign', CAMPAIGN_OPTIONS, campaignOptions);
+      async campaign(value, campaignOptions = {}, extra?: unknown) {
+        checkNothingAfter('election.campaign', extra);
+        checkOptions('election.campaign', CAMPAIGN_OPTIONS, campaignOptions);
         encodeText('value', value);
         const { waitMs, signal } = buildLeaseConfig('election', name, campaignOptions);
         const lease = await acquireLease(kv, connection, { ...config, waitMs, signal, value });
         return new HeldLeadership(value, lease);
       },
-      observe(observeOptions = {}) {
-        checkOptions(connection, 'election.observe', OBSERVE_OPTIONS, observeOptions);
+      observe(observeOptions = {}, extra?: unknown) {
+        checkNothingAfter('election.observe', extra);
+        checkOptions('election.observe', OBSERVE_OPTIONS, observeOptions);
         if (observeOptions.signal !== undefined) checkSignal(observeOptions.signal);
         return observeLeaders(kv, connection, config.key, observeOptions.signal);
       },

@@ -42,7 +42,7 @@ export function checkJob<T>(
   options: AddOptions,
   schema: StandardSchema<T> | undefined,
 ): NewJob<T> {
-  checkOptions(connection, 'queue.add', ADD_OPTIONS, options);
+  checkOptions('queue.add', ADD_OPTIONS, options);
   const { id } = options;
   if (id !== undefined && typeof id !== 'string')
     throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
@@ -55,7 +55,7 @@ export function checkJob<T>(
   // 0 means the same as no `keepIdMs`.
   const keepIdMs = checkInteger('keepIdMs', options.keepIdMs ?? 0, 0, MAX_TTL_MS) || undefined;
   if (keepIdMs && id === undefined) throw invalidArgument('keepIdMs', 'requires id');
-  const json = encodeJson(data, connection.strict);
+  const json = encodeJson(data);
   // Leave room for the job's other fields.
   const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
   if (json.length > limit)

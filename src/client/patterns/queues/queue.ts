@@ -41,7 +41,7 @@ import type {
 import { forLease } from '../renewals.js';
 import { checkJob, JobInsert } from './job-insert.js';
 import { startWorker } from './worker.js';
-import { reportExtra } from '../../api/unknown-options.js';
+import { checkNoExtra, checkNothingAfter } from '../../api/unknown-options.js';
 import { expectVersion } from '../../requests/expect.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -74,7 +74,7 @@ export function createJobQueue<T>(
   queueOptions: SchemaOptions<T> | undefined,
 ): Queue<T> {
   const { connection } = context;
-  const schema = parseSchemaOption(connection, 'queue', queueOptions);
+  const schema = parseSchemaOption('queue', queueOptions);
   // These namespaces keep working while the connection closes, so that calls in flight can finish.
   const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
@@ -165,30 +165,31 @@ export function createJobQueue<T>(
         return true;
       }),
   };
-  // `extra` catches a surplus argument, such as misplaced options, so that it can be reported.
+  // `extra` catches a surplus argument, such as misplaced options, so that it is refused.
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
-      reportExtra(connection, 'queue.add', extra);
+      checkNoExtra('queue.add', extra);
       return (await connection.call(() => add(createInsert(data, options)))).id;
     },
     async tryAdd(data: T, options: AddOptions, extra?: unknown) {
-      reportExtra(connection, 'queue.tryAdd', extra);
+      checkNoExtra('queue.tryAdd', extra);
       return connection.call(() => add(createInsert(data, options ?? {}))) as Promise<AddResult>;
     },
-    work(handler, options = {}) {
+    work(handler, options = {}, extra?: unknown) {
+      checkNothingAfter('queue.work', extra);
       checkFunction('handler', handler);
       if (schema === undefined) return startWorker(keys, handler, options);
       // The schema gets a copy, so that it cannot change the data that a requeue writes back.
       const parseAndHandle: JobHandler<T> = (data, job) =>
-        handler(parseWith(schema, 'data', cloneJson(data, /* strict */ false)), job);
+        handler(parseWith(schema, 'data', cloneJson(data)), job);
       return startWorker(keys, parseAndHandle, options);
     },
     async stats(extra?: unknown) {
-      reportExtra(connection, 'queue.stats', extra);
+      checkNoExtra('queue.stats', extra);
       return (await admin.inspect()).stats;
     },
     async *deadLetters(extra?: unknown) {
-      reportExtra(connection, 'queue.deadLetters', extra);
+      checkNoExtra('queue.deadLetters', extra);
       // Unlike `rawDeadLetters`, this Kv stops working as soon as the connection starts to close.
       for await (const entry of scanExisting(createQueueKeys(context).dead.withCodec(bytesCodec))) {
         const key = jobKeyToText(entry.key);
@@ -206,11 +207,11 @@ export function createJobQueue<T>(
       }
     },
     async retry(id, extra?: unknown) {
-      reportExtra(connection, 'queue.retry', extra);
+      checkNoExtra('queue.retry', extra);
       return connection.call(() => retryDeadLetter(id));
     },
     async remove(id, extra?: unknown) {
-      reportExtra(connection, 'queue.remove', extra);
+      checkNoExtra('queue.remove', extra);
       return connection.call(async () => remove(id, await findKey(id)));
     },
   };

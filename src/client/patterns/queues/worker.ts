@@ -72,7 +72,7 @@ export function startWorker<T>(
   handler: JobHandler<T>,
   options: WorkOptions,
 ): QueueWorker {
-  checkOptions(keys.connection, 'queue.work', WORK_OPTIONS, options);
+  checkOptions('queue.work', WORK_OPTIONS, options);
   keys.connection.checkOpen();
   return new Worker(keys, handler, options);
 }
@@ -175,7 +175,7 @@ class Worker<T> implements QueueWorker {
 
   async stop(options?: StopOptions): Promise<void> {
     const { connection } = this.#context;
-    const timeoutMs = parseStopTimeout(connection, 'worker.stop', options);
+    const timeoutMs = parseStopTimeout('worker.stop', options);
     const deadline = new AbortController();
     if (timeoutMs !== undefined) void this.#abortAfter(timeoutMs, deadline);
     this.#stopping.abort();

@@ -255,7 +255,7 @@ export class SagaRun<I, V> {
     const { signal } = ownership;
     const id = `${Buffer.from(view.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
     // The step gets a copy of the input and results, so that it cannot modify the log.
-    const logCopy = cloneJson(log, /* strict */ false);
+    const logCopy = cloneJson(log);
     const context = {
       input: logCopy.input as I,
       results: collectStepResults(logCopy),
@@ -307,7 +307,7 @@ export class SagaRun<I, V> {
    */
   #buildDoneEntry(name: string, result: unknown): RunLog['done'][number] {
     try {
-      const { length } = encodeJson({ result }, /* strict */ false);
+      const { length } = encodeJson({ result });
       if (length <= MAX_RESULT_BYTES) return { name, result };
       throw new RangeError(`${length} bytes`);
     } catch (cause) {

@@ -22,9 +22,10 @@ import type { Saga, SagaOptions, SagaResult, SagaStep } from '../../api/types/sa
 import { cloneJson } from '../../api/entry.js';
 import {
   checkOptions,
-  reportExtra,
-  reportUnknown,
+  checkNoExtra,
+  checkNames,
   listOptions,
+  checkNothingAfter,
 } from '../../api/unknown-options.js';
 
 const SAGA_OPTIONS = listOptions<SagaOptions>()([
@@ -60,7 +61,7 @@ export function createSaga<I, V>(
   options: SagaOptions,
 ): Saga<I> {
   const { connection } = view;
-  checkOptions(connection, 'saga', SAGA_OPTIONS, options);
+  checkOptions('saga', SAGA_OPTIONS, options);
   const { retries = 5, concurrency, leaseMs = 10_000, keepMs = 7 * DAY_MS, onError } = options;
   const sagaKeys = view
     .toKv()
@@ -89,24 +90,25 @@ export function createSaga<I, V>(
   if (concurrency !== undefined) checkInteger('concurrency', concurrency, 1, 1_000_000);
   const newLimiter = () => new RunLimiter(connection, concurrency);
   const limiter = newLimiter();
-  for (const step of steps) reportUnknown(connection, 'a step of a saga', SAGA_STEP_OPTIONS, step);
+  for (const step of steps) checkNames('a step of a saga', SAGA_STEP_OPTIONS, step);
   return {
-    async run(id, input, runOptions = {}) {
-      reportUnknown(connection, 'saga.run', SAGA_RUN_OPTIONS, runOptions);
+    async run(id, input, runOptions = {}, extra?: unknown) {
+      checkNothingAfter('saga.run', extra);
+      checkNames('saga.run', SAGA_RUN_OPTIONS, runOptions);
       const { signal } = runOptions;
       checkId(id);
       const signals = signal === undefined ? [closingSignal] : [closingSignal, checkSignal(signal)];
       const { timeoutMs } = view.profile.write;
       const rejection = limiter.rejectIfFull(timeoutMs);
       if (rejection !== undefined) return rejection;
-      const copy = cloneJson({ input }, connection.strict);
+      const copy = cloneJson({ input });
       return withCombinedSignal(signals, async (anySignal) => {
         const permit = await limiter.acquire(timeoutMs, anySignal);
         return runToEnd(saga, id, copy.input, anySignal, permit).finally(() => permit.release());
       });
     },
     async status(id, extra?: unknown) {
-      reportExtra(connection, 'saga.status', extra);
+      checkNoExtra('saga.status', extra);
       checkId(id);
       return connection.call(async () => {
         const lease = await saga.leases.getEntry(id);
@@ -119,7 +121,7 @@ export function createSaga<I, V>(
       });
     },
     resume(extra?: unknown) {
-      reportExtra(connection, 'saga.resume', extra);
+      checkNoExtra('saga.resume', extra);
       const stopping = new AbortController();
       const tasks = new TaskGroup(connection);
       tasks.start(() =>
@@ -128,7 +130,7 @@ export function createSaga<I, V>(
         ),
       );
       const stop = async (stopOptions?: StopOptions): Promise<void> => {
-        const timeoutMs = parseStopTimeout(connection, 'the stop of saga.resume', stopOptions);
+        const timeoutMs = parseStopTimeout('the stop of saga.resume', stopOptions);
         const deadline = new AbortController();
         stopping.abort();
         if (timeoutMs !== undefined)

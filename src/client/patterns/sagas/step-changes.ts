@@ -18,7 +18,7 @@ import type { KvOf, Lifetime, StreamOf } from '../../api/types/transactions.js';
 import { applyUpdate } from '../../transactions/updates/apply-update.js';
 import { parseLifetime } from '../../requests/request-plan.js';
 import type { SagaChanges } from '../../api/types/sagas.js';
-import { checkOptions, reportExtra } from '../../api/unknown-options.js';
+import { checkOptions, checkNoExtra, checkNothingAfter } from '../../api/unknown-options.js';
 import { toLatin1 } from '../../../core/bytes.js';
 
 /** Computes a key's write from its current value. Returns undefined to leave the key unchanged. */
@@ -47,23 +47,25 @@ export class StepChanges<V> implements SagaChanges<V> {
     this.#buffer = buffer;
   }
 
-  in<T>(kv: KvOf<T>): SagaChanges<T> {
+  in<T>(kv: KvOf<T>, extra?: unknown): SagaChanges<T> {
+    checkNoExtra('tx.in', extra);
     return new StepChanges(this.#view.sibling(kv), this.#buffer);
   }
 
-  put(key: Key, value: V, options?: Lifetime): void {
-    checkOptions(this.#view.connection, 'tx.put', LIFETIME_OPTIONS, options);
+  put(key: Key, value: V, options?: Lifetime, extra?: unknown): void {
+    checkNothingAfter('tx.put', extra);
+    checkOptions('tx.put', LIFETIME_OPTIONS, options);
     const write = encodePut(this.#view, value, options);
     this.#addChange(key, () => write);
   }
 
   delete(key: Key, extra?: unknown): void {
-    reportExtra(this.#view.connection, 'tx.delete', extra);
+    checkNoExtra('tx.delete', extra);
     this.#addChange(key, () => ({ kind: 'delete' }));
   }
 
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
-    checkOptions(this.#view.connection, 'tx.update', LIFETIME_OPTIONS, options);
+    checkOptions('tx.update', LIFETIME_OPTIONS, options);
     const { connection, codec } = this.#view;
     const stored = this.#view.storedKey(key);
     const lifetime = parseLifetime(options ?? {});
@@ -74,7 +76,8 @@ export class StepChanges<V> implements SagaChanges<V> {
     });
   }
 
-  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
+  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}, extra?: unknown): void {
+    checkNothingAfter('tx.add', extra);
     this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'queue', queue, data, options));
   }
 

@@ -2,7 +2,7 @@
 
 import type { SchemaOptions } from '../../api/types/patterns.js';
 import type { StreamInfo, StreamSet } from '../../api/types/streams.js';
-import { checkOptions, listOptions } from '../../api/unknown-options.js';
+import { checkOptions, listOptions, checkNothingAfter } from '../../api/unknown-options.js';
 import type { View } from '../../keys/view.js';
 import { parseSchemaOption } from '../pattern-context.js';
 import type { CommitLog } from './commit-log.js';
@@ -17,18 +17,21 @@ export function createStreamSet<E, V>(
   prefix: string,
   setOptions: SchemaOptions<E> | undefined,
 ): StreamSet<E, V> {
-  const { connection } = view;
-  const schema = parseSchemaOption(connection, 'streams', setOptions);
-  const codec = new EventCodec(schema, connection.strict);
+  const schema = parseSchemaOption('streams', setOptions);
+  const codec = new EventCodec(schema);
   const scope = new StreamScope(view, { prefix });
   return {
-    async *list(options = {}) {
-      checkOptions(connection, 'streams.list', LIST_OPTIONS, options);
+    async *list(options = {}, extra?: unknown) {
+      checkNothingAfter('streams.list', extra);
+      checkOptions('streams.list', LIST_OPTIONS, options);
       const { signal } = options;
       for await (const info of scope.map((log) => describe(log, signal), signal))
         if (info.length > 0) yield info;
     },
-    consume: (name, options) => startConsumer(scope, codec, name, options),
+    consume(name, options, extra?: unknown) {
+      checkNothingAfter('streams.consume', extra);
+      return startConsumer(scope, codec, name, options);
+    },
   };
 }
 

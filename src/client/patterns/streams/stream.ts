@@ -24,8 +24,9 @@ import type { TransactionAppendOptions } from '../../api/types/transactions.js';
 import {
   checkOptions,
   listOptions,
-  reportExtra,
-  reportUnknown,
+  checkNoExtra,
+  checkNames,
+  checkNothingAfter,
 } from '../../api/unknown-options.js';
 import type { Connection } from '../../connection/connection.js';
 import type { View } from '../../keys/view.js';
@@ -68,15 +69,17 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     const { connection } = view;
     this.#view = view;
     this.#connection = connection;
-    this.#codec = new EventCodec(
-      parseSchemaOption(connection, 'stream', options),
-      connection.strict,
-    );
+    this.#codec = new EventCodec(parseSchemaOption('stream', options));
     this.#log = new CommitLog(view, name);
   }
 
-  async append(events: readonly E[], options: AppendOptions = {}): Promise<Appended> {
-    checkOptions(this.#connection, 'stream.append', APPEND_OPTIONS, options);
+  async append(
+    events: readonly E[],
+    options: AppendOptions = {},
+    extra?: unknown,
+  ): Promise<Appended> {
+    checkNothingAfter('stream.append', extra);
+    checkOptions('stream.append', APPEND_OPTIONS, options);
     const { expected, id, signal } = options;
     if (id !== undefined) {
       encodeText('id', id);
@@ -89,17 +92,18 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   /** The internal method that lets transactions and sagas append as part of their commit. */
   [INSERT](events: readonly E[], options: TransactionAppendOptions): PatternInsert {
-    checkOptions(this.#connection, 'transaction.append', INSERT_OPTIONS, options);
+    checkOptions('transaction.append', INSERT_OPTIONS, options);
     return this.#createAppend(events, { expected: options.expected });
   }
 
   async length(extra?: unknown): Promise<number> {
-    reportExtra(this.#connection, 'stream.length', extra);
+    checkNoExtra('stream.length', extra);
     return (await this.#connection.call(() => this.#log.findLastValid()))?.end ?? 0;
   }
 
-  async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
-    checkOptions(this.#connection, 'stream.read', READ_OPTIONS, options);
+  async *read(options: StreamReadOptions = {}, extra?: unknown): AsyncGenerator<StreamEvent<E>> {
+    checkNothingAfter('stream.read', extra);
+    checkOptions('stream.read', READ_OPTIONS, options);
     const { from, reverse = false, before, limit, signal } = options;
     checkPosition('from', from);
     if (limit !== undefined) checkInteger('limit', limit, 1, Number.MAX_SAFE_INTEGER);
@@ -129,8 +133,9 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     }
   }
 
-  async *watch(options: StreamWatchOptions = {}): AsyncGenerator<StreamEvent<E>> {
-    checkOptions(this.#connection, 'stream.watch', WATCH_OPTIONS, options);
+  async *watch(options: StreamWatchOptions = {}, extra?: unknown): AsyncGenerator<StreamEvent<E>> {
+    checkNothingAfter('stream.watch', extra);
+    checkOptions('stream.watch', WATCH_OPTIONS, options);
     const { from, signal } = options;
     checkPosition('from', from);
     const cursor = parseCursorOption(options);
@@ -146,14 +151,21 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     }
   }
 
-  async trim(options: TrimOptions = {}): Promise<Trimmed> {
-    checkOptions(this.#connection, 'stream.trim', TRIM_OPTIONS, options);
+  async trim(options: TrimOptions = {}, extra?: unknown): Promise<Trimmed> {
+    checkNothingAfter('stream.trim', extra);
+    checkOptions('stream.trim', TRIM_OPTIONS, options);
     if (options.signal !== undefined) checkSignal(options.signal);
     return this.#connection.call(() => trimStream(this.#log, { ...options }));
   }
 
-  async redact(position: number, replacement: E, options: RedactOptions<S> = {}): Promise<void> {
-    checkOptions(this.#connection, 'stream.redact', REDACT_OPTIONS, options);
+  async redact(
+    position: number,
+    replacement: E,
+    options: RedactOptions<S> = {},
+    extra?: unknown,
+  ): Promise<void> {
+    checkNothingAfter('stream.redact', extra);
+    checkOptions('stream.redact', REDACT_OPTIONS, options);
     checkInteger('position', position, 0, Number.MAX_SAFE_INTEGER);
     const event = this.#codec.encode('replacement', replacement);
     const snapshot =
@@ -166,8 +178,12 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     });
   }
 
-  async delete(options: { readonly signal?: AbortSignal | undefined } = {}): Promise<void> {
-    checkOptions(this.#connection, 'stream.delete', DELETE_OPTIONS, options);
+  async delete(
+    options: { readonly signal?: AbortSignal | undefined } = {},
+    extra?: unknown,
+  ): Promise<void> {
+    checkNothingAfter('stream.delete', extra);
+    checkOptions('stream.delete', DELETE_OPTIONS, options);
     try {
       await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
     } catch (error) {
@@ -179,14 +195,16 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     }
   }
 
-  consume<T>(name: string, options: ConsumeOptions<E, T>): Consumer {
+  consume<T>(name: string, options: ConsumeOptions<E, T>, extra?: unknown): Consumer {
+    checkNothingAfter('stream.consume', extra);
     const scope = new StreamScope(this.#view as View<unknown> as View<T>, {
       stream: this.#log.name,
     });
     return startConsumer(scope, this.#codec, name, options);
   }
 
-  async saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void> {
+  async saveSnapshot(snapshot: StreamSnapshot<S>, extra?: unknown): Promise<void> {
+    checkNoExtra('stream.saveSnapshot', extra);
     const copy = this.#copySnapshot('stream.saveSnapshot', snapshot);
     await this.#connection.call(async () => {
       await this.#checkSnapshotLength(copy);
@@ -197,7 +215,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
   }
 
   async loadSnapshot(extra?: unknown): Promise<StreamSnapshot<S> | undefined> {
-    reportExtra(this.#connection, 'stream.loadSnapshot', extra);
+    checkNoExtra('stream.loadSnapshot', extra);
     const snapshot = await this.#connection.call(() => this.#log.snapshots.get(SNAPSHOT_KEY));
     return snapshot as StreamSnapshot<S> | undefined;
   }
@@ -210,8 +228,8 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   #copySnapshot(method: string, snapshot: StreamSnapshot<S>): StreamSnapshot<S> {
     checkObject('snapshot', snapshot);
-    reportUnknown(this.#connection, method, SNAPSHOT_FIELDS, snapshot);
-    const { state } = cloneJson({ state: snapshot.state }, this.#connection.strict);
+    checkNames(method, SNAPSHOT_FIELDS, snapshot);
+    const { state } = cloneJson({ state: snapshot.state });
     return { state, length: snapshot.length };
   }
 

@@ -173,7 +173,7 @@ export async function updateSingleKey<V>(
   update: (current: V | undefined) => V | undefined,
   options: AtomicOptions,
 ): Promise<Updated<V>> {
-  checkOptions(view.connection, 'atomic', ATOMIC_OPTIONS, options);
+  checkOptions('atomic', ATOMIC_OPTIONS, options);
   const { timeoutMs, signal, ttlMs } = options;
   const plan = view.buildPlan(view.linearizablePlan, { timeoutMs, signal, ttlMs });
   const stored = view.storedKey(key);
@@ -186,7 +186,7 @@ export async function touchKey<V>(
   options: TouchOptions,
 ): Promise<boolean> {
   checkObject('options', options);
-  checkOptions(view.connection, 'touch', TOUCH_OPTIONS, options);
+  checkOptions('touch', TOUCH_OPTIONS, options);
   const { ttlMs, timeoutMs, signal } = options;
   if (ttlMs === undefined) throw invalidArgument('ttlMs', 'is missing');
   // Rewrite the raw bytes, because a codec might not encode exactly what it decoded.

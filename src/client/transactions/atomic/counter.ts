@@ -8,10 +8,11 @@ import type { Counter } from '../../api/types/linearizable.js';
 import type { Key } from '../../api/types/options.js';
 import {
   checkOptions,
-  reportUnknown,
+  checkNames,
   listOptions,
   DEADLINE,
-  reportExtra,
+  checkNoExtra,
+  checkNothingAfter,
 } from '../../api/unknown-options.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { View } from '../../keys/view.js';
@@ -40,20 +41,22 @@ export const counterCodec: Codec<number> = {
  */
 export function createCounter<V>(parent: View<V>, name: Key, extra: unknown): Counter {
   const { connection, prefix } = parent;
-  reportExtra(connection, 'counter', extra);
+  checkNoExtra('counter', extra);
   const view = parent.withCodec(counterCodec);
   const kv = view.toKv();
   const fullKey = view.storedKey(name);
   const key = fullKey.subarray(prefix.length);
   return {
-    async get(options = {}) {
-      reportUnknown(connection, 'counter.get', DEADLINE_OPTIONS, options);
+    async get(options = {}, extra?: unknown) {
+      checkNothingAfter('counter.get', extra);
+      checkNames('counter.get', DEADLINE_OPTIONS, options);
       const { timeoutMs, signal } = options ?? {};
       return (await kv.get(key, { timeoutMs, signal, consistency: 'LINEARIZABLE' })) ?? 0;
     },
-    async add(delta = 1, options = {}) {
+    async add(delta = 1, options = {}, extra?: unknown) {
+      checkNothingAfter('counter.add', extra);
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
-      checkOptions(connection, 'counter.add', COUNTER_ADD_OPTIONS, options);
+      checkOptions('counter.add', COUNTER_ADD_OPTIONS, options);
       const { ttlMs, signal, timeoutMs } = options;
       const plan = view.buildPlan(view.linearizablePlan, { ttlMs, signal, timeoutMs });
       const addition: Addition = { delta, ttlMs: plan.ttlMs };

@@ -7,7 +7,13 @@ import type { Version } from '../../../core/records/version.js';
 import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
 import { checkIterable, withErrorPath, checkFlag } from '../../api/checks.js';
-import { checkOptions, reportExtra, listOptions, LIFETIME } from '../../api/unknown-options.js';
+import {
+  checkOptions,
+  checkNoExtra,
+  listOptions,
+  LIFETIME,
+  checkNothingAfter,
+} from '../../api/unknown-options.js';
 import type { View } from '../../keys/view.js';
 import { checkLifetime } from '../arguments.js';
 import { isExpiring } from '../updates/apply-update.js';
@@ -55,19 +61,20 @@ export class CallbackContext<V> implements TransactionContext<V> {
     context.#run.source.cacheRecord(toLatin1(context.#view.storedKey(key)), record);
   }
 
-  in<T>(kv: KvOf<T>): TransactionContext<T> {
+  in<T>(kv: KvOf<T>, extra?: unknown): TransactionContext<T> {
+    checkNoExtra('tx.in', extra);
     // Reserves nothing, but throws if the callback has already ended.
     this.#run.reserveKeys([]);
     return new CallbackContext(this.#view.sibling(kv), this.#run, this.#buffer);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
-    reportExtra(this.#view.connection, 'tx.get', extra);
+    checkNoExtra('tx.get', extra);
     return this.#buffer.get(this.#view.codec, this.#reserveKey(key));
   }
 
   async getMany(keys: Iterable<Key>, extra?: unknown): Promise<(V | undefined)[]> {
-    reportExtra(this.#view.connection, 'tx.getMany', extra);
+    checkNoExtra('tx.getMany', extra);
     const stored = Array.from(checkIterable('keys', keys), (key, index) =>
       withErrorPath(`keys[${index}]`, () => this.#view.storedKey(key)),
     );
@@ -75,9 +82,10 @@ export class CallbackContext<V> implements TransactionContext<V> {
     return Promise.all(stored.map((key) => this.#buffer.get(this.#view.codec, key)));
   }
 
-  put(key: Key, value: V, options?: TransactionPutOptions): void {
-    const { connection, codec } = this.#view;
-    checkOptions(connection, 'tx.put', TRANSACTION_PUT_OPTIONS, options);
+  put(key: Key, value: V, options?: TransactionPutOptions, extra?: unknown): void {
+    checkNothingAfter('tx.put', extra);
+    const { codec } = this.#view;
+    checkOptions('tx.put', TRANSACTION_PUT_OPTIONS, options);
     const stored = this.#reserveKey(key);
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
@@ -85,11 +93,12 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   delete(key: Key, extra?: unknown): void {
-    reportExtra(this.#view.connection, 'tx.delete', extra);
+    checkNoExtra('tx.delete', extra);
     this.#buffer.delete(this.#reserveKey(key));
   }
 
-  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
+  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}, extra?: unknown): void {
+    checkNothingAfter('tx.add', extra);
     const insert = createInsert(this.#view, 'queue', queue, data, options);
     // A job with an id uses two keys.
     this.#run.reserveKeys([], /* insertKeyCount */ options.id === undefined ? 1 : 2);
@@ -100,7 +109,9 @@ export class CallbackContext<V> implements TransactionContext<V> {
     stream: StreamOf<E>,
     events: readonly E[],
     options: TransactionAppendOptions = {},
+    extra?: unknown,
   ): void {
+    checkNothingAfter('tx.append', extra);
     const insert = createInsert(this.#view, 'stream', stream, events, options);
     this.#run.reserveKeys([], /* insertKeyCount */ 1);
     this.#run.inserts.push(insert);

@@ -12,8 +12,7 @@ import {
   type PutWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
-import type { Codec } from '../../api/codecs/codec.js';
-import { jsonFormatOf } from '../../api/codecs/lossy-json.js';
+import { jsonFormatOf, type Codec } from '../../api/codecs/codec.js';
 import type { ValueEditor, OriginalValue } from '../updates/value-editor.js';
 import type { Lifetime } from '../../api/types/transactions.js';
 import { isSameValue } from './pending-commit.js';

@@ -34,7 +34,7 @@ export async function runTransaction<V, T>(
   callback: TransactionCallback<V, T>,
   options: TransactionOptions = {},
 ): Promise<T> {
-  checkOptions(view.connection, 'transaction', DEADLINE_OPTIONS, options);
+  checkOptions('transaction', DEADLINE_OPTIONS, options);
   const firstRuns = getFirstRuns(view.connection);
   // Under overload, reject the call now. The connection's window for commits would reject it too,
   // but only after the callback has made its reads.

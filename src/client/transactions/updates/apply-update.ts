@@ -5,7 +5,7 @@
 
 import type { ItemWrite } from '../../../core/transactions/transaction.js';
 import { isObject } from '../../api/checks.js';
-import { jsonFormatOf } from '../../api/codecs/lossy-json.js';
+import { jsonFormatOf } from '../../api/codecs/codec.js';
 import type { Lifetime } from '../../api/types/transactions.js';
 import { decodeCopy } from './custom-codec.js';
 import { tryOrUndefined } from './json-tree.js';

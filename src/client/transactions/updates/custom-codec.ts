@@ -41,7 +41,6 @@ export function encodeWithCustomCodec<V>(
   { codec, key, value }: { codec: Codec<V>; key: Uint8Array; value: V | undefined },
   stored: Uint8Array,
   next: V,
-  strict: boolean,
 ): Uint8Array {
   const encode = (input: V): Buffer => Buffer.from(encodeValue(codec, input));
   const mayBeJson = startsLikeJson(stored);
@@ -60,7 +59,7 @@ export function encodeWithCustomCodec<V>(
   // A merge is impossible without JSON, and needless if the codec reproduces the stored bytes.
   if (!mayBeJson || baseline.equals(stored)) return encoded;
   const reencode = (bytes: Uint8Array): Buffer => encode(decodeCopy(codec, bytes, key));
-  return mergeEncoded({ stored, read: baseline, next: encoded }, reencode, strict) ?? encoded;
+  return mergeEncoded({ stored, read: baseline, next: encoded }, reencode) ?? encoded;
 }
 
 /**
@@ -77,7 +76,6 @@ function isEqualData(a: unknown, b: unknown): boolean {
 function mergeEncoded(
   encodings: Readonly<Record<'stored' | 'read' | 'next', Uint8Array>>,
   reencode: (bytes: Uint8Array) => Buffer,
-  strict: boolean,
 ): Uint8Array | undefined {
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
@@ -96,8 +94,8 @@ function mergeEncoded(
   const bytes = Buffer.from(merge.text);
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
-  merge.reportLosses(strict);
-  reportLost(findReplaced(value, mapping), mapping, strict, REPLACED_ADVICE);
+  merge.reportLosses();
+  reportLost(findReplaced(value, mapping), mapping, REPLACED_ADVICE);
   return bytes;
 }
 

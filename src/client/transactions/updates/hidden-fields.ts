@@ -8,7 +8,7 @@
 // (read-objects.ts). A node's `step` is its field name or array index.
 
 import { KvError } from '../../../core/errors.js';
-import { formatPath, reportLossyWrite } from '../../api/codecs/lossy-json.js';
+import { formatPath } from '../../api/codecs/lossy-json.js';
 import { isSameJson, type JsonNode } from './json-tree.js';
 import {
   isVersionOf,
@@ -38,9 +38,8 @@ export function reportHiddenFields(
   value: NewValue,
   putMapping: PartMapping,
   updateMapping: PartMapping,
-  strict: boolean,
 ): void {
-  reportLost(findReplaced(value, putMapping), updateMapping, strict);
+  reportLost(findReplaced(value, putMapping), updateMapping);
   // These objects were encoded as copies, but the callback may have removed their originals later.
   const nodes = putMapping === updateMapping ? [] : value.identities.keys();
   const copied = [...nodes].flatMap((node) => {
@@ -49,8 +48,8 @@ export function reportHiddenFields(
       ? []
       : [original];
   });
-  reportLost(copied, updateMapping, strict, LATE_MOVE_ADVICE);
-  reportUnclearMove(value, putMapping, strict);
+  reportLost(copied, updateMapping, LATE_MOVE_ADVICE);
+  reportUnclearMove(value, putMapping);
 }
 
 /**
@@ -116,37 +115,32 @@ function findReplacedItems(
 export function reportLost(
   originals: readonly OriginalPart[],
   mapping: PartMapping,
-  strict: boolean,
   advice = REPLACED_ADVICE,
 ): void {
   const parts = new Set(originals);
   for (const part of parts) {
     if (!part.hidesData || mapping.isKept(part)) continue;
-    if (part.hidden?.[0]) return reportDropped(part.hidden[0], strict, advice);
+    if (part.hidden?.[0]) return reportDropped(part.hidden[0], advice);
     for (const child of part.children) parts.add(child);
   }
 }
 
-export function reportDropped(node: JsonNode, strict: boolean, advice = NO_SCHEMA_ADVICE): void {
-  const problem = `${formatPath(node.path)} is stored but unknown to the schema, and this update drops it`;
-  reportLossyWrite(`${problem}. ${advice}`, strict);
+export function reportDropped(node: JsonNode, advice = NO_SCHEMA_ADVICE): void {
+  const problem = 'is stored but unknown to the schema, and this update drops it';
+  throw invalidValueError(node, problem, advice);
 }
 
 /**
  * Reports a new object that may get the wrong hidden fields. There are two cases:
  *
  * - The callback returns `{ current: { n: 0 }, previous: current }`. The new `current` may be an
- *   edit of the old object, or the old object may have moved. Only `strict` refuses this.
+ *   edit of the old object, or the old object may have moved.
  * - The new object looks like a copy of an untracked object, and has taken another object's place.
  *   For example, `[{"id":1,"name":"Ann","role":"admin"},{"id":2,"name":"Bo"}]` is stored, and the
  *   callback removes Ann and renumbers the list to `[{ id: 1, name: 'Bo' }]`. Bo would inherit the
- *   hidden `role`, so the update is refused even without `strict`.
+ *   hidden `role`.
  */
-function reportUnclearMove(
-  { next, base, otherValues }: NewValue,
-  mapping: PartMapping,
-  strict: boolean,
-): void {
+function reportUnclearMove({ next, base, otherValues }: NewValue, mapping: PartMapping): void {
   const { identities, inheritsFrom, originals } = mapping;
   // The objects that the callback has read and put in another place, with their descendants.
   const moved = new Set([...mapping.relocated].filter((node) => identities.has(node)));
@@ -154,8 +148,7 @@ function reportUnclearMove(
   const movedOriginals = new Set(Array.from(moved, (node) => originals.get(node)));
   const isNew = (one: JsonNode) =>
     !identities.has(one) && !isSameJson(one, originals.get(one)?.read);
-  const report = (field: JsonNode | undefined, refuses = strict) =>
-    field && reportAmbiguity(field, UNCLEAR_MOVE, refuses);
+  const report = (field: JsonNode | undefined) => field && reportAmbiguity(field, UNCLEAR_MOVE);
   // Whether a hidden field that `node` would get was not stored in that very object.
   const isFromOtherObject = (node: JsonNode) => (field: JsonNode) =>
     !identities.has(node) || field.parent !== originals.get(node)?.stored;
@@ -198,7 +191,7 @@ function reportUnclearMove(
           !unlessOtherId(node, inherited));
       if (isProbablyOtherObject)
         for (const part of node.flatten())
-          report(mapping.hiddenOf(part).find(isFromOtherObject(part)), /* refuses */ true);
+          report(mapping.hiddenOf(part).find(isFromOtherObject(part)));
       if (hasOriginalMoved) report(inherited.hidden?.[0]);
     }
   };
@@ -211,10 +204,8 @@ function reportUnclearMove(
 
 const isUntracked = ({ fields, hasHiddenFields }: OriginalPart) => !!fields && !hasHiddenFields;
 
-/** Throws if `refuses` is set, and otherwise warns. */
-export function reportAmbiguity(node: JsonNode, problem: string, refuses: boolean): void {
-  if (refuses) throw invalidValueError(node, problem, AMBIGUITY_ADVICE);
-  reportLossyWrite(`${formatPath(node.path)} ${problem}. ${AMBIGUITY_ADVICE}`, /* strict */ false);
+export function reportAmbiguity(node: JsonNode, problem: string): void {
+  throw invalidValueError(node, problem, AMBIGUITY_ADVICE);
 }
 
 export function invalidValueError(node: JsonNode, why: string, advice = NO_SCHEMA_ADVICE): KvError {

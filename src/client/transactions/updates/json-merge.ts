@@ -10,8 +10,7 @@
 // read and made it from. A part is *converted* if the schema has changed it in decoding, and
 // *opaque* if its stored form can be kept only as a whole.
 
-import { jsonCodec } from '../../api/codecs/codec.js';
-import { reportLoss } from '../../api/codecs/lossy-json.js';
+import { checkLossless } from '../../api/codecs/lossy-json.js';
 import { invalidValueError, reportAmbiguity, reportDropped } from './hidden-fields.js';
 import { formatField, isSameJson, normalize, type JsonNode } from './json-tree.js';
 import { isInPlace, isSubstantiallyConverted } from './copy-heuristics.js';
@@ -72,14 +71,14 @@ export class JsonMerge {
   /**
    * Warns or throws if `text` loses data, or rests on a guess. Call it only for the final merge.
    */
-  reportLosses(strict: boolean): void {
-    this.#reportPossibleCopies(strict);
+  reportLosses(): void {
+    this.#reportPossibleCopies();
     if (this.#ambiguous) {
       const problem = `is ${this.#ambiguous.text}, which this update has read from several different stored values`;
       throw invalidValueError(this.#ambiguous, problem, AMBIGUOUS_ADVICE);
     }
-    for (const { value, path } of this.#nonJson) reportLoss(value, path, strict);
-    if (this.dropped) reportDropped(this.dropped, strict);
+    for (const { value, path } of this.#nonJson) checkLossless(value, path);
+    if (this.dropped) reportDropped(this.dropped);
   }
 
   /**
@@ -91,7 +90,7 @@ export class JsonMerge {
    * - A schema reads `"state":"archived"` as its fallback `'draft'`, and the callback moves a clone
    *   of the object. The clone is written as it was read, so `"archived"` is lost.
    */
-  #reportPossibleCopies(strict: boolean): void {
+  #reportPossibleCopies(): void {
     const { originals, relocated } = this.mapping;
     // Whether the field's object looks like the object from which its original was read.
     const isEdit = (node: JsonNode) =>
@@ -133,7 +132,7 @@ export class JsonMerge {
           const hasUnknownSource =
             !id && (!original || (relocated.has(parent) && isSubstantiallyConverted(original)));
           if (losesStoredForm || (hasLostFallback && hasUnknownSource))
-            reportAmbiguity(node, MAY_BE_FALLBACK, strict);
+            reportAmbiguity(node, MAY_BE_FALLBACK);
         } else if (storedForms.size > 1) this.#ambiguous ??= node;
         else if (node.isJson && sources.length > 0) {
           // Written in a converted field's stored form, which is wrong if the value is new.
@@ -142,7 +141,7 @@ export class JsonMerge {
             (original
               ? isEdit(node)
               : !sourceIdentifiers.has(id) && !sourceIdentifiers.has(undefined));
-          if (isNew) reportAmbiguity(node, MAY_BE_CONVERTED, strict || (isEdit(node) && !isCopy));
+          if (isNew) reportAmbiguity(node, MAY_BE_CONVERTED);
         }
       }
     }
@@ -258,8 +257,7 @@ export class JsonMerge {
       throw invalidValueError(node, problem, 'Store it as a string.');
     }
     // As `JSON.stringify` does in an array, write null for undefined, a function or a symbol.
-    if (JSON.stringify(node.value) === undefined) return 'null';
-    return Buffer.from(jsonCodec.encode(node.value)).toString();
+    return JSON.stringify(node.value) ?? 'null';
   }
 
   /** Records that `node` is a {@link Choice}. Returns false if it is switched. */

@@ -9,7 +9,7 @@ import { createHash } from 'node:crypto';
 import { inspect } from 'node:util';
 import { tagOf } from '../../../core/realms.js';
 import type { Codec } from '../../api/codecs/codec.js';
-import { hidesContent, type JsonPath } from '../../api/codecs/lossy-json.js';
+import { findHiddenContent, type JsonPath } from '../../api/codecs/lossy-json.js';
 import { decodeValue } from '../../api/entry.js';
 
 /** A field name or an array index. */
@@ -144,8 +144,7 @@ export function describeValue(value: unknown, parent?: JsonNode, step: Step = ''
   } else if (hasFields(json)) {
     node.fields = new Map();
     for (const [name, field] of Object.entries(json))
-      if (field !== undefined && typeof field !== 'function' && typeof field !== 'symbol')
-        node.fields.set(name, describeValue(field, node, name));
+      if (field !== undefined) node.fields.set(name, describeValue(field, node, name));
   } else {
     node.isJson =
       value === null ||
@@ -170,8 +169,8 @@ export function decode(codec: Codec<unknown>, text: string): JsonNode {
  */
 function hasFields(value: unknown): value is object {
   if (typeof value !== 'object' || value === null) return false;
-  if (value.constructor === Object) return true;
-  return !hidesContent(value) && !['Number', 'String', 'Boolean'].includes(tagOf(value));
+  if (Object.getPrototypeOf(value) === Object.prototype) return true;
+  return !findHiddenContent(value) && !['Number', 'String', 'Boolean'].includes(tagOf(value));
 }
 
 function describeOther(value: unknown): string {

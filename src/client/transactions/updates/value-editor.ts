@@ -11,8 +11,14 @@ import { invalidArgument } from '../../../core/errors.js';
 import { checkValue } from '../../../core/limits.js';
 import type { ValueWithExpiry } from '../../../core/transactions/transaction.js';
 import { isObject } from '../../api/checks.js';
-import { decodeText, isThenable, type Codec, type JsonFormat } from '../../api/codecs/codec.js';
-import { findLoss, jsonFormatOf } from '../../api/codecs/lossy-json.js';
+import {
+  decodeText,
+  isThenable,
+  jsonFormatOf,
+  type Codec,
+  type JsonFormat,
+} from '../../api/codecs/codec.js';
+import { findLoss } from '../../api/codecs/lossy-json.js';
 import { encodeValue } from '../../api/entry.js';
 import type { Connection } from '../../connection/connection.js';
 import {
@@ -29,7 +35,7 @@ import { PartMapping, type NewValue } from './part-mapping.js';
 import { ReadObjects, type JsonRead } from './read-objects.js';
 import { SchemaMerge } from './schema-merge.js';
 
-export type EditorSettings = Pick<Connection, 'strict' | 'limits'>;
+export type EditorSettings = Pick<Connection, 'limits'>;
 
 export interface Encoded {
   readonly bytes: Uint8Array;
@@ -136,7 +142,7 @@ export class ValueEditor {
     if (tree) return this.#putMerged(original, tree, format);
     bytes ??=
       stored && !format && isObject(next)
-        ? encodeWithCustomCodec(original, stored.value, next, this.connection.strict)
+        ? encodeWithCustomCodec(original, stored.value, next)
         : Buffer.from(encodeValue(codec, next));
     if (stored && format && decodeText(bytes) === jsonRead?.encoded) bytes = stored.value;
     const encoded = { bytes: this.#checkSize(bytes) };
@@ -152,14 +158,14 @@ export class ValueEditor {
     state.put = this.#mapping = undefined;
   }
 
-  /** Call this after the last write. Warns about lost hidden fields, or throws under `strict`. */
+  /** Call this after the last write. Throws if hidden fields would be lost. */
   checkHiddenFields(): void {
     if (!this.#readObjects || ![...this.#readObjects.jsonReads.keys()].some((one) => one.hidesData))
       return;
-    const [mapping, { strict }] = [this.#mapAllPuts(), this.connection];
+    const mapping = this.#mapAllPuts();
     for (const { put, finalPuts } of this.#keys?.values() ?? []) {
-      for (const one of finalPuts) reportHiddenFields(one, one.mapping, mapping, strict);
-      if (put) reportHiddenFields(put, mapping, mapping, strict);
+      for (const one of finalPuts) reportHiddenFields(one, one.mapping, mapping);
+      if (put) reportHiddenFields(put, mapping, mapping);
     }
   }
 
@@ -204,7 +210,7 @@ export class ValueEditor {
       const verify = () => (format === true ? first : new SchemaMerge(first, codec).run());
       // An update that changes nothing does not fail, whatever the schema does.
       const merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
-      merge.reportLosses(this.connection.strict);
+      merge.reportLosses();
       const text = jsonRead && merge.text === base?.stored?.text ? jsonRead.text : merge.text;
       return { bytes: this.#checkSize(Buffer.from(text)), isUntouched };
     };

@@ -13,7 +13,7 @@ import { checkFunction, checkInteger } from '../../../api/checks.js';
 import type { Lock } from '../../../api/types/linearizable.js';
 import type { StopOptions } from '../../../api/types/queues.js';
 import type { ConsumeOptions, Consumer, ConsumerStatus } from '../../../api/types/streams.js';
-import { checkOptions, listOptions, reportExtra } from '../../../api/unknown-options.js';
+import { checkOptions, listOptions, checkNoExtra } from '../../../api/unknown-options.js';
 import type { Connection } from '../../../connection/connection.js';
 import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../../core/signals.js';
 import { RunningCallback } from '../../../transactions/coalescing/running-callback.js';
@@ -50,7 +50,7 @@ export function startConsumer<E, V>(
 ): Consumer {
   const { connection } = scope.view;
   const keys = new ConsumerKeys(scope, name);
-  checkOptions(connection, 'consume', CONSUME_OPTIONS, options);
+  checkOptions('consume', CONSUME_OPTIONS, options);
   const {
     apply,
     handle,
@@ -143,7 +143,7 @@ class ConsumerInstance<E, V> implements Consumer {
   }
 
   async status(extra?: unknown): Promise<ConsumerStatus> {
-    reportExtra(this.#connection, 'consumer.status', extra);
+    checkNoExtra('consumer.status', extra);
     await this.#firstRegistration;
     const { keys } = this.settings;
     return readStatus(keys, { denial: this.#ownKeysError }).catch((error: unknown) => {
@@ -152,7 +152,7 @@ class ConsumerInstance<E, V> implements Consumer {
   }
 
   async stop(options?: StopOptions): Promise<void> {
-    const timeoutMs = parseStopTimeout(this.#connection, 'consumer.stop', options) ?? this.leaseMs;
+    const timeoutMs = parseStopTimeout('consumer.stop', options) ?? this.leaseMs;
     this.#stopping.abort(new KvError('CANCELLED', 'The consumer was stopped.'));
     unlinkFromSignal(this.#connection.closingSignal, this.#stopping);
     const handover = this.#handOver(timeoutMs);

@@ -323,7 +323,7 @@ export class Delivery<E, V> {
   /** Returns a copy, because the application may change an event that it gets again. */
   #decode({ position, event }: StreamEvent<unknown>): ConsumedEvent<E> {
     const stream = this.log.name;
-    const copy = { position, event: cloneJson(event, /* strict */ false) };
+    const copy = { position, event: cloneJson(event) };
     return { stream, ...this.context.codec.decode(stream, copy) };
   }
 
