@@ -41,6 +41,7 @@ import { watchCommand } from './commands/keys/watch.js';
 import { serveCommand } from './commands/serve/serve.js';
 import { addGlobalOptions } from './options/settings.js';
 import { checkPathArguments } from './options/path-arguments.js';
+import { refuseRepeatedOptions } from './options/repetition.js';
 import { refuseVersionAfterCommand } from './options/usage-mistakes.js';
 import { backupCommand } from './commands/backup/backup.js';
 import { restoreCommand } from './commands/backup/restore.js';
@@ -147,7 +148,7 @@ Examples:
   program.addCommand(completeCommand(program), { hidden: true });
   program.addCommand(echoServerCommand(), { hidden: true });
   configureCommandTree(program, program.options);
-  return program;
+  return refuseRepeatedOptions(program);
 }
 
 /**

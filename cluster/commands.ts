@@ -6,6 +6,7 @@ import { createInterface } from 'node:readline/promises';
 import { Command, Option, type OptionValues } from 'commander';
 import { EXIT } from '../cli/output/failure.js';
 import { checkPathArguments } from '../cli/options/path-arguments.js';
+import { refuseRepeatedOptions } from '../cli/options/repetition.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
@@ -88,7 +89,7 @@ export function createClusterProgram(): Command {
   addLifecycleCommands(program);
   addInspectionCommands(program);
   addFaultCommands(program);
-  return program;
+  return refuseRepeatedOptions(program);
 }
 
 /** Prepends `up` to the arguments if they name no command. */

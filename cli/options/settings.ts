@@ -248,8 +248,8 @@ function consistencyArgument(text: string): Consistency {
 }
 
 /**
- * Parses a comma-separated list. If the option is repeated, commander passes the previous items as
- * `previous`.
+ * Parses a comma-separated list. For a variadic argument, commander passes the items of the earlier
+ * words as `previous`.
  */
 export function listArgument(text: string, previous: string[] = []): string[] {
   return [...previous, ...text.split(',').map((id) => id.trim())];

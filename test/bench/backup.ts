@@ -7,7 +7,6 @@ import { parseArgs } from 'node:util';
 import {
   formatBackupFileName,
   BackupFileWriter,
-  BACKUP_FORMAT_VERSION,
   StateHash,
   type BackupHeader,
 } from '../../cli/commands/backup/file-format.js';
@@ -80,7 +79,7 @@ function anyValue(): Buffer {
 function generateBackup(path: string): Promise<void> {
   const origin = { cluster: 'generated', identity: '', prefix: '' };
   const header: BackupHeader = {
-    backup: BACKUP_FORMAT_VERSION,
+    backup: 1,
     kind: 'full',
     ...origin,
     at: new Date().toISOString(),

@@ -9,7 +9,7 @@ import {
 import { connect, type Socket } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { eventually } from './eventually.js';
-import { startKvctl, type KvctlProcess, type KvctlResult } from './kvctl.js';
+import { startKvctl, withDefaults, type KvctlProcess, type KvctlResult } from './kvctl.js';
 import { freePorts } from './ports.js';
 
 export interface HttpOptions {
@@ -47,9 +47,8 @@ export class Gateway implements AsyncDisposable {
 
   /** `flags` may override the free port and the long timeout. */
   static start(endpoints: readonly string[], flags: readonly string[] = []): Promise<Gateway> {
-    return Gateway.of(
-      startKvctl(['gateway', '--port', '0', '--timeout', '40s', ...flags], { endpoints }),
-    );
+    const all = withDefaults(flags, { '--port': '0', '--timeout': '40s' });
+    return Gateway.of(startKvctl(['gateway', ...all], { endpoints }));
   }
 
   static async startWithMetrics(

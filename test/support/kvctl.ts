@@ -38,6 +38,17 @@ export interface KvctlProcess {
   readonly ended: Promise<KvctlResult>;
 }
 
+/** Adds the options that `args` does not have. kvctl refuses an option that is given twice. */
+export function withDefaults(args: readonly string[], defaults: Record<string, string>): string[] {
+  const given = new Set(args.map((word) => word.split('=')[0]));
+  return [
+    ...Object.entries(defaults)
+      .filter(([name]) => !given.has(name))
+      .flat(),
+    ...args,
+  ];
+}
+
 /** Starts kvctl, and leaves its standard input open. */
 export function startKvctl(args: KvctlArgs, options: KvctlOptions = {}): KvctlProcess {
   const { endpoints, cwd, program = KVCTL, nodeFlags = [], script, encoding = 'utf8' } = options;

@@ -26,6 +26,7 @@ import {
   warnOfSkippedRevocations,
 } from '../../admin/access/lockouts.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { ListOption } from '../../options/repetition.js';
 
 const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
   { title: 'ROLE', cell: ([name]) => name },
@@ -100,15 +101,11 @@ function createAccessCommand(name: string, description: string): KvCommand {
 function createRuleCommand(name: string, description: string, defaultLimit: string): KvCommand {
   return createAccessCommand(name, description)
     .argument('<name>', 'role name, as used in kvctl cert add --role')
-    .option(
-      '--read <prefix>',
-      "allow reading keys with this prefix; '' for all keys (repeatable)",
-      collectPrefix,
+    .addOption(
+      new ListOption('--read <prefix>', "allow reading keys with this prefix; '' for all keys"),
     )
-    .option(
-      '--write <prefix>',
-      'allow reading and writing keys with this prefix (repeatable)',
-      collectPrefix,
+    .addOption(
+      new ListOption('--write <prefix>', 'allow reading and writing keys with this prefix'),
     )
     .count(
       '--per-second <calls>',
@@ -259,10 +256,6 @@ function keepCurrentRevocations(
     else revocations.set(name, atMs);
   }
   return revocations;
-}
-
-function collectPrefix(prefix: string, earlier: readonly string[] = []): string[] {
-  return [...earlier, prefix];
 }
 
 function formatPrefixes(prefixes: readonly string[]): string {

@@ -13,7 +13,9 @@ import { refusalError } from '../../output/failure.js';
 import { jsonToBytes, type BytesJson } from '../../output/byte-text.js';
 import {
   damagedBackupError,
-  BACKUP_FORMAT_VERSION,
+  formatVersionFor,
+  MAX_HEADER_BYTES,
+  NEWEST_BACKUP_FORMAT,
   NOT_ASCII,
   type BackupHeader,
   type BackupLine,
@@ -28,7 +30,6 @@ import { parseJson } from '../../input/json-text.js';
  * for any input.
  */
 const MAX_PIECE_BYTES = 16 * 1024 * 1024;
-const MAX_HEADER_BYTES = 64 * 1024;
 const CHECKSUM_LINE_START = Buffer.from('\n{"sha256":');
 const LF = 0x0a;
 
@@ -165,20 +166,20 @@ function parseFields(text: string): Fields {
 function parseHeader(name: string, firstLine: string): BackupHeader {
   const fields = parseFields(firstLine);
   const { backup, kind, cluster, identity, prefix, at, after } = fields;
-  if (typeof backup === 'number' && backup > BACKUP_FORMAT_VERSION) {
+  if (typeof backup === 'number' && backup > NEWEST_BACKUP_FORMAT) {
     throw refusalError(
       'NOT_SUPPORTED',
-      `${name} has format ${backup}, but this release only reads formats up to ${BACKUP_FORMAT_VERSION}`,
+      `${name} has format ${backup}, but this release only reads formats up to ${NEWEST_BACKUP_FORMAT}`,
       'Use a later release of kvctl.',
     );
   }
   // An incremental backup (`changes`) names the file that it builds on in `after`. `identity` is
   // the cluster's random id, and `at` is the snapshot time.
   const isValid =
-    backup === BACKUP_FORMAT_VERSION &&
+    backup === formatVersionFor(prefix) &&
     (kind === 'changes' ? typeof after === 'string' : kind === 'full' && after === undefined) &&
     [cluster, identity, at].every((text) => typeof text === 'string') &&
-    jsonToBytes(prefix) !== undefined &&
+    [prefix].flat().every((each) => jsonToBytes(each) !== undefined) &&
     Date.parse(at as string) > 0;
   if (isValid) return fields as unknown as BackupHeader;
   throw damagedBackupError(

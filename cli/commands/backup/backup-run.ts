@@ -1,7 +1,7 @@
 // The core of `kvctl backup`: takes a snapshot of the cluster and saves it to a folder or a pipe.
 // In a folder, the new file either extends the current chain (a full backup and its increments) or
 // starts a new one. It is written under a `.part` name and renamed once verified, so an interrupted
-// backup can resume. A backup's origin is the cluster and the key prefix that it saves.
+// backup can resume. A backup's origin is the cluster and the key prefixes that it saves.
 
 import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -133,7 +133,7 @@ async function withSnapshots<T extends BackupCounts>(
       const result = await use(snapshot);
       if (result === undefined) continue;
       // `snapshot.release` below tells the nodes whether to record a successful backup, and whether
-      // that backup lacks the access roles. A backup of one prefix does not count, because it could
+      // that backup lacks the access roles. A backup with --prefix does not count, because it could
       // hide that whole-cluster backups are failing.
       isBackedUp = job.origin.prefix === '';
       lacksRoles = result.access === undefined;

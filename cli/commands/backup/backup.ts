@@ -17,15 +17,17 @@ import { note, printView, writeData, type OutputFormat } from '../../output/outp
 import { Progress } from '../../output/progress.js';
 import {
   durationArgument,
-  keyArgument,
   keyHexOption,
   outputFormatOf,
   resolveSettings,
   type Settings,
 } from '../../options/settings.js';
+import { parsePrefixList, type PrefixListFlags } from '../../options/prefixes.js';
+import { ListOption } from '../../options/repetition.js';
 import { lockBackupFolder } from './backup-lock.js';
 import { backUp, backUpToPipe, type SavedBackup, type BackupSource } from './backup-run.js';
 import { removeOldChains } from './chain.js';
+import { MAX_HEADER_BYTES, type BackupHeader } from './file-format.js';
 import { openDiskFolder, type BackupFolder } from './folder.js';
 import { checkLatestBackup } from './inspect.js';
 import { giveUpOption, withBackupContext, type BackupContext } from './backup-context.js';
@@ -34,9 +36,7 @@ import { retry } from './retry.js';
 import { hashCaKeys } from './revocation-scope.js';
 import { fetchAccess, formatAccessCounts } from './saved-access.js';
 
-interface BackupOptions {
-  readonly prefix?: string;
-  readonly keyHex?: true;
+interface BackupOptions extends PrefixListFlags {
   readonly full?: true;
   readonly fullEvery?: number;
   readonly keep?: number;
@@ -50,12 +50,14 @@ interface BackupOptions {
 /** All files of a chain are read at once, so their number must be bounded. */
 const DEFAULT_FULL_EVERY = 30;
 const MAX_FULL_EVERY = 200;
+/** Leaves room for the other fields of a file's header. */
+const MAX_PREFIX_LIST_BYTES = MAX_HEADER_BYTES - 4 * 1024;
 const EXPORT_ADVICE = 'If the nodes run but cannot write, save the keys with `kvctl export FILE`.';
 
 export function backupCommand(): Command {
   return new KvCommand('backup', 'take a consistent backup of a running cluster')
     .argument('<folder>', 'backup folder, or - to write a full backup to standard output')
-    .option('--prefix <prefix>', 'back up only keys with this prefix')
+    .addOption(new ListOption('--prefix <prefix>', 'back up only keys with this prefix'))
     .addOption(keyHexOption())
     .option('--full', 'take a full backup, starting a new chain')
     .count(
@@ -106,6 +108,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   const folder = openDiskFolder(path);
   if (options.checkLatest !== undefined)
     return checkLatestBackup(outputFormatOf(command), folder, options.checkLatest);
+  const prefix = toHeaderPrefix(parsePrefixList(options));
   const settings = resolveSettings(command);
   return withBackupContext(settings, async (context) => {
     if (path !== '-') await mkdir(path, { recursive: true, mode: 0o700 });
@@ -128,7 +131,7 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
         );
       // If the nodes' load cannot be queried, the backup stays throttled.
       if (!options.fast) monitorLoad().catch(() => {});
-      const source = createBackupSource(context, options, settings, progress, throttle);
+      const source = createBackupSource(context, prefix, options, settings, progress, throttle);
       if (path === '-') return await backUpToStdout(source);
       const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
       saved = await backUp({ ...source, folder, fullEvery });
@@ -140,6 +143,17 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     for (const name of removed) note(`removed ${name}`);
     return printSaved(outputFormatOf(command), path, saved, removed);
   });
+}
+
+function toHeaderPrefix(prefixes: readonly Uint8Array[]): BackupHeader['prefix'] {
+  const list = prefixes.map(bytesToJson);
+  const bytes = Buffer.byteLength(JSON.stringify(list));
+  if (bytes > MAX_PREFIX_LIST_BYTES)
+    throw usageError(
+      `--prefix: the prefixes take ${formatCount(bytes)} bytes as JSON, and the limit is ${formatCount(MAX_PREFIX_LIST_BYTES)}`,
+      'Nothing was done. Use shorter prefixes that cover them, or several backup folders.',
+    );
+  return list.length > 1 ? list : (list[0] ?? '');
 }
 
 /** Applies `--keep`, which first verifies the chains that stay. */
@@ -156,13 +170,13 @@ async function keepChains(folder: BackupFolder, keep: number): Promise<string[]>
 /** Builds the callbacks through which the backup reads the cluster and reports progress. */
 function createBackupSource(
   { kv, connection, signal, time }: BackupContext,
+  prefix: BackupHeader['prefix'],
   options: BackupOptions,
   settings: Settings,
   progress: Progress,
   throttle: BackupThrottle,
 ): BackupSource {
   const { name: cluster, identity } = kv.cluster();
-  const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex));
   return {
     origin: { cluster, identity, prefix },
     note: (line) => progress.note(line),

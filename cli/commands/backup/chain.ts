@@ -18,7 +18,7 @@ import { overlay, type SortedBatches } from './key-merge.js';
 export type BackupChain = readonly BackupFile[];
 
 /**
- * The cluster and key prefix that a backup was taken from. `cluster` is the cluster's name, and
+ * The cluster and key prefixes that a backup was taken from. `cluster` is the cluster's name, and
  * `identity` its random id. All files in a folder have the same origin.
  */
 export type BackupOrigin = Pick<BackupHeader, 'cluster' | 'identity' | 'prefix'>;
@@ -114,13 +114,16 @@ export async function checkOrigin(folder: BackupFolder, origin: BackupOrigin): P
     const file = await openBackupFile(folder, name).catch(ignoreDamage);
     if (file === undefined || isSameOrigin(file.header, origin)) continue;
     const message = `${name} is a backup of ${describeOrigin(file.header)}, not of ${describeOrigin(origin)}`;
-    const advice = 'Use a separate folder for each cluster and each prefix.';
+    const advice = 'Use a separate folder for each cluster and each choice of prefixes.';
     throw refusalError('OTHER_BACKUPS', message, advice);
   }
 }
 
 function describeOrigin({ cluster, identity, prefix }: BackupOrigin): string {
-  const keys = prefix === '' ? 'all keys' : `the prefix ${JSON.stringify(prefix)}`;
+  const keys =
+    prefix === ''
+      ? 'all keys'
+      : `the prefix${Array.isArray(prefix) ? 'es' : ''} ${JSON.stringify(prefix)}`;
   return `${keys} of cluster ${cluster} (${identity.slice(0, 8)})`;
 }
 

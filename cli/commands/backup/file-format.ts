@@ -4,11 +4,13 @@
 
 import { createHash } from 'node:crypto';
 import { accessToJson, type AccessRecord } from '../../../src/core/access/access-record.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { CommandFailure, refusalError } from '../../output/failure.js';
-import { bytesToJson, type BytesJson } from '../../output/byte-text.js';
+import { bytesToJson, jsonToBytes, type BytesJson } from '../../output/byte-text.js';
 import { latin1ToKey, type Keyed } from './key-merge.js';
 
-export const BACKUP_FORMAT_VERSION = 1;
+export const NEWEST_BACKUP_FORMAT = 2;
+export const MAX_HEADER_BYTES = 64 * 1024;
 const PIECE_CHARACTERS = 64 * 1024;
 
 /**
@@ -26,13 +28,24 @@ export interface BackupHeader {
   readonly cluster: string;
   /** The cluster's random id, or '' if its members had not yet agreed on one. */
   readonly identity: string;
-  readonly prefix: BytesJson;
+  /** Several prefixes are in key order, and none begins with another. */
+  readonly prefix: BytesJson | BytesJson[];
   /** The snapshot time, in ISO 8601 format. */
   readonly at: string;
   /** The name of the file that this incremental backup builds on. */
   readonly after?: string;
   /** The name of the preceding backup, if it differs from `after`. */
   readonly previous?: string;
+}
+
+/** Returns the oldest format that can hold `prefix`, so that the most releases read the file. */
+export function formatVersionFor(prefix: unknown): number {
+  return Array.isArray(prefix) ? 2 : 1;
+}
+
+/** Returns the prefixes of a backup as Latin-1 text, in key order. */
+export function listSavedPrefixes({ prefix }: Pick<BackupHeader, 'prefix'>): string[] {
+  return [prefix].flat().map((each) => toLatin1(jsonToBytes(each) as Uint8Array));
 }
 
 /** The roles and certificate revocations in a file. */

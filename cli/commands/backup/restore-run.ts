@@ -15,7 +15,12 @@ import { isSameOrigin } from './chain.js';
 import { latin1ToKey, mergeKeys, quoteKey, type Keyed, type KeyedPair } from './key-merge.js';
 import { RestoreConflicts, KeyCounter } from './restore-conflicts.js';
 import { pauseOrThrow } from './retry.js';
-import { readSelectedLines, toTargetKey, type RestoreSelection } from './selection.js';
+import {
+  findPrefixOf,
+  readSelectedLines,
+  toTargetKey,
+  type RestoreSelection,
+} from './selection.js';
 
 /** The maximum number of keys and bytes from the cluster that are compared in one batch. */
 const MAX_BATCH_KEYS = 256;
@@ -24,7 +29,7 @@ const MAX_WRITE_BATCHES_IN_FLIGHT = 6;
 
 /**
  * What to restore, into which cluster, and how. The selection supplies the backup files (`chain`),
- * and the key prefix in the backup (`from`) and in the cluster (`to`).
+ * and the keys to take from them.
  */
 export interface RestoreJob extends RestoreSelection {
   readonly kv: Kv<Uint8Array>;
@@ -74,7 +79,9 @@ type EntryPair = KeyedPair<KeyEntry, KeyEntry>;
 export async function checkRestore(job: RestoreJob): Promise<number> {
   const { limits, name: cluster, identity } = job.kv.cluster();
   const conflicts = new RestoreConflicts();
-  const expired = new KeyCounter();
+  // The expired keys under each requested prefix, and the prefixes that also have other keys.
+  const expired = new Map(job.requested.map((prefix) => [prefix, new KeyCounter()]));
+  const restorable = new Set<string>();
   let keys = 0;
   for await (const pairs of mergeKeys(
     readBackupEntries(job),
@@ -86,17 +93,24 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
         (saved === undefined ? conflicts.extra : conflicts.differing).add(latin1Key);
       if (saved === undefined) continue;
       keys++;
-      if (valueToPut(job, saved) === undefined) expired.add(latin1Key);
+      // Only a single prefix can be renamed, so with several, the key is the one in the backup.
+      const prefix = findPrefixOf(latin1Key, job.requested) ?? (job.requested[0] as string);
+      if (valueToPut(job, saved) === undefined) expired.get(prefix)?.add(latin1Key);
+      else restorable.add(prefix);
       const problem = findEntryProblem(saved, limits);
       if (problem === undefined) continue;
       throw usageError(`the key ${quoteKey(latin1Key)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
-  // `--replace` deletes a key whose saved value has expired. Refuse if every key of the prefix has
+  // `--replace` deletes a key whose saved value has expired. Refuse if every key of a prefix has
   // expired, or any key that was named with --key (`job.keys`).
-  const wouldOnlyDelete = job.keys === undefined ? expired.count === keys : expired.count > 0;
-  if (wouldOnlyDelete && job.onConflict === 'replace') await throwIfSelectedKeysExist(job, expired);
+  for (const [prefix, expiredKeys] of expired) {
+    const wouldOnlyDelete = job.keys ? expiredKeys.count > 0 : !restorable.has(prefix);
+    if (!wouldOnlyDelete || job.onConflict !== 'replace') continue;
+    const prefixes = job.prefixes.filter((each) => each.startsWith(prefix));
+    await throwIfSelectedKeysExist({ ...job, prefixes }, expiredKeys);
+  }
   if (conflicts.count === 0) return keys;
   if (job.from !== job.to) throw conflicts.toError('otherPrefix');
   const { header } = job.chain.at(-1) as BackupFile;
@@ -263,11 +277,9 @@ async function* readBackupEntries(selection: RestoreSelection): AsyncGenerator<K
  * it.
  */
 async function* readClusterEntries(job: RestoreJob): AsyncGenerator<KeyEntry[]> {
-  if (job.keys === undefined)
-    return yield* scanRange(job, latin1ToKey(job.to), prefixEnd(latin1ToKey(job.to)));
-  for (const latin1Key of job.keys) {
+  for (const latin1Key of job.keys ?? job.prefixes) {
     const key = latin1ToKey(toTargetKey(job, latin1Key));
-    yield* scanRange(job, key, keyAfter(key));
+    yield* scanRange(job, key, job.keys ? keyAfter(key) : prefixEnd(key));
   }
 }
 
@@ -285,7 +297,7 @@ async function* scanRange(
   let bytes = 0;
   for (let failingSinceMs: number | undefined; ;) {
     try {
-      const range = { gte: lastKey === undefined ? first : keyAfter(lastKey), lt };
+      const range = { gte: first, lt, after: lastKey };
       for await (const { key, value, expiresAtMs } of job.kv.scan(range)) {
         lastKey = key;
         failingSinceMs = undefined;

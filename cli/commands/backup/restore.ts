@@ -19,6 +19,8 @@ import {
   resolveSettings,
   type Settings,
 } from '../../options/settings.js';
+import { parsePrefixList, type PrefixListFlags } from '../../options/prefixes.js';
+import { ListOption } from '../../options/repetition.js';
 import type { BackupFile } from './backup-file.js';
 import type { BackupChain } from './chain.js';
 import { formatBackupLine } from './file-format.js';
@@ -46,18 +48,21 @@ import {
 } from './restore-access.js';
 import { dropForeignRevocations } from './revocation-scope.js';
 import { findSavedAccess } from './saved-access.js';
-import { selectPrefix, readSelectedLines, selectKeys, type RestoreSelection } from './selection.js';
+import {
+  selectPrefixes,
+  readSelectedLines,
+  selectKeys,
+  type RestoreSelection,
+} from './selection.js';
 import { withSingleFile } from './single-file.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 
-interface RestoreOptions {
+interface RestoreOptions extends PrefixListFlags {
   /** In epoch milliseconds. */
   readonly at?: number;
-  readonly prefix?: string;
   readonly key?: string[];
   readonly to?: string;
   readonly dryRun?: true;
-  readonly keyHex?: true;
   readonly replace?: true;
   readonly missing?: true;
   readonly list?: true;
@@ -91,12 +96,8 @@ export function restoreCommand(): Command {
       'use the latest snapshot at or before this time (default: the newest)',
       parseSnapshotTime,
     )
-    .option('--prefix <prefix>', 'select only keys with this prefix')
-    .addOption(
-      new Option('--key <key>', 'select only this key (repeatable)')
-        .argParser((key, earlier?: string[]) => [...(earlier ?? []), key])
-        .conflicts('prefix'),
-    )
+    .addOption(new ListOption('--prefix <prefix>', 'select only keys with this prefix'))
+    .addOption(new ListOption('--key <key>', 'select only this key').conflicts('prefix'))
     .option('--to <prefix>', 'restore under this prefix or key instead of the original one')
     .addOption(keyHexOption())
     .addOption(
@@ -129,7 +130,7 @@ Before you restore, stop the applications that write these keys. The backup file
 before anything is written, and restored keys get new versions. If you run the command again, it
 writes only what has not been restored yet.
 
-Exits with 2 if the snapshot contains none of the selected keys or lacks a --key, and reports the
+Exits with 2 if the snapshot has no key under a --prefix or lacks a --key, and reports the
 newest snapshot that has them. Exits with 4 if the key range already holds other data, unless you
 pass --replace or --missing.
 
@@ -167,7 +168,7 @@ export function parseSnapshotTime(text: string): number {
 }
 
 async function runRestore(path: string, options: RestoreOptions, command: Command): Promise<void> {
-  if (options.replace && (options.prefix === '' || options.to === '')) {
+  if (options.replace && (options.prefix?.includes('') || options.to === '')) {
     throw usageError(
       '--replace with an empty --prefix or --to could delete keys across the whole cluster',
       'Check for an unset shell variable. To replace everything that was backed up, omit both options.',
@@ -201,10 +202,11 @@ async function runOnChain(
 ): Promise<void> {
   // Keys are handled as Latin-1 strings, which have one character per byte.
   const toLatin1Key = (text: string) => toLatin1(keyArgument(text, options.keyHex));
-  const [prefix, to] = [options.prefix, options.to].map((text) => text && toLatin1Key(text));
+  const prefixes = options.prefix && parsePrefixList(options).map((prefix) => toLatin1(prefix));
+  const to = options.to && toLatin1Key(options.to);
   const keys = options.key?.map(toLatin1Key);
   const selection = {
-    ...(keys ? selectKeys(chain, keys, to) : selectPrefix(chain, prefix, to)),
+    ...(keys ? selectKeys(chain, keys, to) : selectPrefixes(chain, prefixes, to)),
     folder,
   };
   if (options.check) {
@@ -272,7 +274,7 @@ async function restoreToCluster(
   const keyCount = await checkRestore(job).finally(() => progress.stop());
   // "Access" means the roles and certificate revocations. They are restored only if neither the
   // backup (`prefix`) nor the options select a subset of the keys.
-  const isWholeCluster = prefix === '' && !options.prefix && !options.key && !options.to;
+  const isWholeCluster = prefix === '' && !options.prefix?.[0] && !options.key && !options.to;
   const includesAccess = isWholeCluster && options.roles;
   const access = includesAccess
     ? await restoreAccess(job, settings, options.dryRun === true)

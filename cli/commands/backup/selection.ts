@@ -2,23 +2,25 @@
 // (`--to`). Keys and prefixes are Latin-1 text here. A chain is a full backup plus its incremental
 // backups.
 
-import { toLatin1 } from '../../../src/core/bytes.js';
 import { usageError, type CommandFailure } from '../../output/failure.js';
-import { jsonToBytes } from '../../output/byte-text.js';
 import type { BackupFile } from './backup-file.js';
 import { listBackupNames, openChain, readChain, ignoreDamage, type BackupChain } from './chain.js';
-import type { BackupLine } from './file-format.js';
+import { listSavedPrefixes, type BackupLine } from './file-format.js';
 import type { BackupFolder } from './folder.js';
 import { quoteKey } from './key-merge.js';
 
-/**
- * Selects the keys of a chain that start with the prefix `from`, and replaces that prefix with
- * `to`.
- */
+/** Selects keys of a chain, and replaces their prefix `from` with `to`. */
 export interface RestoreSelection {
   readonly chain: BackupChain;
   readonly from: string;
   readonly to: string;
+  /** The prefixes that were asked for and backed up. They are sorted, and do not overlap. */
+  readonly prefixes: readonly string[];
+  /**
+   * The prefixes that were asked for, each of which must have keys to restore. They are sorted, and
+   * do not overlap. Without `--prefix`, the only one is empty.
+   */
+  readonly requested: readonly string[];
   /** If set, only these keys are selected. They are sorted. */
   readonly keys?: ReadonlySet<string>;
   /**
@@ -33,25 +35,46 @@ export interface RestoreSelection {
 }
 
 /**
- * Selects keys by prefix. The selection is never wider than the prefix that was backed up, because
- * `--replace` would then delete all other keys.
+ * Selects keys by prefixes, which must be sorted and not overlap. The selection is never wider than
+ * the prefixes that were backed up, because `--replace` would then delete all other keys.
  *
  * For example, with a backup of `user/eu/`, `--prefix user/ --to old/` selects `user/eu/` and
  * restores it as `old/eu/`.
  */
-export function selectPrefix(chain: BackupChain, prefix?: string, to?: string): RestoreSelection {
-  const backedUpPrefix = savedPrefix(chain);
-  const requested = prefix ?? backedUpPrefix;
-  // Select by the longer prefix. It must extend the shorter one, or no key could match both.
-  const from = requested.length > backedUpPrefix.length ? requested : backedUpPrefix;
-  if (!from.startsWith(requested) || !from.startsWith(backedUpPrefix))
-    throw outsideBackupError('--prefix', backedUpPrefix);
-  return {
-    chain,
-    from,
-    to: (to ?? requested) + from.slice(requested.length),
-    isEntireBackup: prefix === undefined,
-  };
+export function selectPrefixes(
+  chain: BackupChain,
+  requested?: readonly string[],
+  to?: string,
+): RestoreSelection {
+  const saved = savedPrefixes(chain);
+  const prefixes = (requested ?? ['']).flatMap((prefix) => {
+    if (findPrefixOf(prefix, saved) !== undefined) return prefix;
+    const narrower = saved.filter((each) => each.startsWith(prefix));
+    if (narrower.length === 0) throw outsideBackupError('--prefix', prefix, saved);
+    return narrower;
+  });
+  const selection = { chain, prefixes, requested: requested ?? [''], isEntireBackup: !requested };
+  if (to === undefined) return { ...selection, from: '', to: '' };
+  const [from = '', other] = requested ?? saved;
+  if (other !== undefined)
+    throw usageError(
+      `--to replaces a single prefix, but both ${quoteKey(from)} and ${quoteKey(other)} are selected`,
+      'Nothing was changed. Run the command for each prefix, with one --prefix and its --to.',
+    );
+  return { ...selection, from, to };
+}
+
+/** Returns the prefix of a key among sorted prefixes that do not overlap, by binary search. */
+export function findPrefixOf(latin1Key: string, prefixes: readonly string[]): string | undefined {
+  let [low, high] = [0, prefixes.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    const prefix = prefixes[middle] as string;
+    if (latin1Key.startsWith(prefix)) return prefix;
+    if (prefix < latin1Key) low = middle + 1;
+    else high = middle;
+  }
+  return undefined;
 }
 
 /** Selects individual keys. `to` renames the key, and is allowed only if there is just one. */
@@ -60,17 +83,18 @@ export function selectKeys(
   latin1Keys: readonly string[],
   to?: string,
 ): RestoreSelection {
-  const backedUpPrefix = savedPrefix(chain);
-  if (!latin1Keys.every((latin1Key) => latin1Key.startsWith(backedUpPrefix)))
-    throw outsideBackupError('--key', backedUpPrefix);
+  const saved = savedPrefixes(chain);
+  const outside = latin1Keys.find((latin1Key) => findPrefixOf(latin1Key, saved) === undefined);
+  if (outside !== undefined) throw outsideBackupError('--key', outside, saved);
   const keys = new Set(latin1Keys.toSorted());
-  if (to === undefined) return { chain, from: '', to: '', keys, isEntireBackup: false };
+  const selection = { chain, prefixes: saved, requested: [''], keys, isEntireBackup: false };
+  if (to === undefined) return { ...selection, from: '', to: '' };
   // A rename treats the whole key as the prefix to replace.
   if (keys.size > 1)
     throw usageError(
       '--to renames a single key, so it cannot be combined with more than one --key',
     );
-  return { chain, from: latin1Keys[0] as string, to, keys, isEntireBackup: false };
+  return { ...selection, from: latin1Keys[0] as string, to };
 }
 
 /** Returns the key under which a selected key is restored. */
@@ -79,52 +103,52 @@ export function toTargetKey({ from, to }: RestoreSelection, latin1Key: string): 
 }
 
 /**
- * Yields the selected keys with `to` in place of `from`. Throws at the end if nothing matched or a
+ * Yields the selected keys with `to` in place of `from`. Throws at the end if a `--prefix` or a
  * `--key` was not found, because the intended keys are then in another snapshot or mistyped.
  */
 export async function* readSelectedLines(
   selection: RestoreSelection,
 ): AsyncGenerator<BackupLine[]> {
-  const { chain, from, to, keys, isEntireBackup, folder } = selection;
-  const missingKeys = new Set(keys);
-  let count = 0;
+  const { chain, from, to, requested, keys, isEntireBackup, folder } = selection;
+  // The keys or prefixes that have not been found yet.
+  const missing = new Set(keys ?? requested);
   for await (const allLines of readChain(chain)) {
-    const lines = allLines.filter(
-      ({ latin1Key }) => keys?.has(latin1Key) ?? latin1Key.startsWith(from),
-    );
-    count += lines.length;
-    if (keys !== undefined) for (const { latin1Key } of lines) missingKeys.delete(latin1Key);
+    const lines = allLines.filter(({ latin1Key }) => {
+      if (keys?.has(latin1Key) === false) return false;
+      const match = keys ? latin1Key : findPrefixOf(latin1Key, requested);
+      if (match !== undefined) missing.delete(match);
+      return match !== undefined;
+    });
     yield from === to
       ? lines
       : lines.map((line) => ({ ...line, latin1Key: toTargetKey(selection, line.latin1Key) }));
   }
-  // The first `--key` that was not found, if any.
-  const [missingKey] = missingKeys;
-  if (count > 0 && missingKey === undefined) return;
+  const [wanted] = missing;
+  if (wanted === undefined) return;
   const isWanted = ({ latin1Key }: BackupLine) =>
-    missingKey === undefined ? latin1Key.startsWith(from) : latin1Key === missingKey;
+    keys ? latin1Key === wanted : latin1Key.startsWith(wanted);
   const otherSnapshotTime = folder && (await findNewestSnapshotWith(folder, isWanted))?.header.at;
   // The backup of an empty cluster is valid, unless another snapshot in the folder has keys.
   if (isEntireBackup && otherSnapshotTime === undefined) return;
-  throw keysNotFoundError(selection, missingKey, otherSnapshotTime);
+  throw keysNotFoundError(selection, wanted, otherSnapshotTime);
 }
 
 /**
- * `key` is the `--key` that is missing, if any. `otherSnapshotTime` identifies a snapshot that has
+ * `wanted` is the key or prefix that is missing. `otherSnapshotTime` identifies a snapshot that has
  * the requested data.
  */
 function keysNotFoundError(
-  { chain, from, folder }: RestoreSelection,
-  key?: string,
+  { chain, keys, folder }: RestoreSelection,
+  wanted: string,
   otherSnapshotTime?: string,
 ): CommandFailure {
   const { at } = (chain.at(-1) as BackupFile).header;
-  const under = from === '' ? '' : ` under ${quoteKey(from)}`;
-  const message = `the snapshot of ${at} has no key${key === undefined ? under : ` ${quoteKey(key)}`}`;
+  const under = wanted === '' ? '' : ` under ${quoteKey(wanted)}`;
+  const message = `the snapshot of ${at} has no key${keys ? ` ${quoteKey(wanted)}` : under}`;
   const advice =
     otherSnapshotTime === undefined
       ? `Check the spelling, and that this is the right backup${folder ? ': no intact snapshot in the folder has such a key' : ''}.`
-      : `The newest snapshot that has ${key === undefined ? 'matching keys' : 'it'} was taken at ${otherSnapshotTime}. To use it, pass --at ${otherSnapshotTime}`;
+      : `The newest snapshot that has ${keys ? 'it' : 'matching keys'} was taken at ${otherSnapshotTime}. To use it, pass --at ${otherSnapshotTime}`;
   return usageError(message, `Nothing was changed. ${advice}`);
 }
 
@@ -165,10 +189,12 @@ async function hasAny(
   return isFound;
 }
 
-function savedPrefix(chain: BackupChain): string {
-  return toLatin1(jsonToBytes(chain[0]?.header.prefix) as Uint8Array);
+function savedPrefixes(chain: BackupChain): string[] {
+  return listSavedPrefixes((chain[0] as BackupFile).header);
 }
 
-function outsideBackupError(option: string, saved: string): CommandFailure {
-  return usageError(`${option}: the backup has only keys that begin with ${quoteKey(saved)}`);
+function outsideBackupError(option: string, value: string, saved: string[]): CommandFailure {
+  return usageError(
+    `${option} ${quoteKey(value)}: the backup has only keys that begin with ${saved.map(quoteKey).join(' or ')}`,
+  );
 }

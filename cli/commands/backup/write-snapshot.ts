@@ -6,13 +6,14 @@ import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Entry } from '../../../src/index.js';
-import { bytesToJson, jsonToBytes } from '../../output/byte-text.js';
+import { bytesToJson } from '../../output/byte-text.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import type { BackupFile } from './backup-file.js';
 import { readChain, ignoreDamage, type BackupChain, type BackupOrigin } from './chain.js';
 import {
   BackupFileWriter,
-  BACKUP_FORMAT_VERSION,
+  formatVersionFor,
+  listSavedPrefixes,
   StateHash,
   type BackupHeader,
   type BackupLine,
@@ -23,7 +24,7 @@ import { latin1ToKey, mergeKeys, type KeyedPair } from './key-merge.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 
 export interface BackupWriteTask {
-  /** The cluster and the key prefix to back up. */
+  /** The cluster and the key prefixes to back up. */
   readonly origin: BackupOrigin;
   /** The cluster's state as of `snapshot.snapshotMs`, which the replicas keep readable. */
   readonly snapshot: Snapshot;
@@ -67,7 +68,7 @@ export function buildBackupHeader({
   const after = chain.at(-1)?.name;
   const kind = after === undefined ? 'full' : 'changes';
   return {
-    backup: BACKUP_FORMAT_VERSION,
+    backup: formatVersionFor(origin.prefix),
     kind,
     ...origin,
     at: formatIsoTime(snapshot.snapshotMs),
@@ -135,10 +136,15 @@ function joinSources({
     valuesAfterMs = chainSnapshotMs;
   }
   async function* scan(): AsyncGenerator<BackupLine[]> {
-    const prefix = jsonToBytes(origin.prefix) as Uint8Array;
-    // An empty upper bound means that the range has no end.
-    const pages = snapshot.scan(prefix, prefixEnd(prefix) ?? latin1ToKey(''), () => valuesAfterMs);
-    for await (const entries of pages) yield entries.map(toBackupLine);
+    for (const prefix of listSavedPrefixes(origin).map(latin1ToKey)) {
+      // An empty upper bound means that the range has no end.
+      const pages = snapshot.scan(
+        prefix,
+        prefixEnd(prefix) ?? latin1ToKey(''),
+        () => valuesAfterMs,
+      );
+      for await (const entries of pages) yield entries.map(toBackupLine);
+    }
   }
   return mergeKeys(mergeKeys(readChain(chain), readPartialFile()), scan());
 }
@@ -163,7 +169,8 @@ async function fillInValues(
   });
   if (indexesToFetch.size === 0) return lines;
   const keys = [...indexesToFetch.keys()].map(latin1ToKey);
-  // Scans from the first to the last key that lacks its value. The time 0 requests all values.
+  // Scans from the first to the last key that lacks its value. They are from one page, and so under
+  // one prefix. The time 0 requests all values.
   const pages = snapshot.scan(keys[0] as Uint8Array, keyAfter(keys.at(-1) as Uint8Array), () => 0);
   for await (const entries of pages) {
     for (const entry of entries) {

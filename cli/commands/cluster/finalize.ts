@@ -4,6 +4,7 @@ import { listArgument } from '../../options/settings.js';
 import { printView } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { requireKvError } from '../../output/failure.js';
+import { ListOption } from '../../options/repetition.js';
 
 /**
  * Defines `kvctl cluster finalize`, the irreversible last step of a rolling upgrade. One node
@@ -14,7 +15,13 @@ export function finalizeCommand(): KvCommand {
     'finalize',
     'enable the new data format after an upgrade; releases that cannot read it can no longer run',
   )
-    .option('--dead <nodes>', 'skip these permanently lost members, for example n2', listArgument)
+    .addOption(
+      new ListOption(
+        '--dead <nodes>',
+        'skip these permanently lost members, for example n2',
+        listArgument,
+      ),
+    )
     .details(
       `
 All members must be serving with the new release. Requests are not interrupted. If the command

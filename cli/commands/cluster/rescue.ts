@@ -1,6 +1,7 @@
 import { listArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { runMemberChange } from './run-change.js';
+import { ListOption } from '../../options/repetition.js';
 
 /**
  * Defines `kvctl cluster rescue`. Without --yes, `runMemberChange` only does a dry run. `absent`,
@@ -11,7 +12,13 @@ export function rescueCommand(): KvCommand {
     'rescue',
     'force the removal of permanently lost members; acknowledged writes may be lost',
   )
-    .requiredOption('--lost <nodes>', 'the lost members, for example n2,n3', listArgument)
+    .addOption(
+      new ListOption(
+        '--lost <nodes>',
+        'the lost members, for example n2,n3',
+        listArgument,
+      ).makeOptionMandatory(),
+    )
     .option('--yes', 'perform the rescue; without this flag, only report what may be lost')
     .details(
       '\nAll other members must be running. Never restart a lost member with its old data folder.',

@@ -3,7 +3,6 @@
 // progress and prints advice.
 
 import { Progress } from '../../output/progress.js';
-import { Option } from 'commander';
 import { listCells } from '../../../src/core/cluster/cells.js';
 import { PARTITIONS, type Member } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -25,6 +24,7 @@ import { ChangeClient, type ChangeWatcher } from '../../admin/change-client.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { listCellWarnings, suggestCells } from './cell-preview.js';
 import { previewChange, renderPreview, type ChangePreview } from './change-preview.js';
+import { ListOption } from '../../options/repetition.js';
 
 /** What a change is waiting for is printed only after this delay, because most waits end sooner. */
 const WAIT_NOTICE_DELAY_MS = 2_000;
@@ -47,12 +47,11 @@ export const DEAD_OPTION = [
 export function createMemberChangeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .addOption(
-      new Option(
+      new ListOption(
         '--absent <nodes>',
         'proceed without these members, which must be down and unreachable for all clients',
-      )
-        .argParser(listArgument)
-        .default([], 'none'),
+        listArgument,
+      ).default([], 'none'),
     )
     .option('--dry-run', 'validate and preview the change without applying it')
     .details(

@@ -12,6 +12,7 @@ import {
 } from '../../options/settings.js';
 import { usageError } from '../../output/failure.js';
 import { DEFAULT_FLAGS, type GatewayFlags } from '../../gateway/flags.js';
+import { ListOption } from '../../options/repetition.js';
 
 const DEFAULT_PORT = 7100;
 const DAY_MS = 86_400_000;
@@ -26,10 +27,12 @@ export function gatewayCommand(): KvCommand {
   return new KvCommand('gateway', 'serve the HTTP API until Ctrl-C or SIGTERM')
     .addOption(gatewayPortOption())
     .option('--host <address>', 'address to listen on (default: 127.0.0.1)')
-    .option(
-      '--allow-host <name>',
-      'also accept this name in the Host header, as behind a proxy; can be repeated',
-      hostNamesArgument,
+    .addOption(
+      new ListOption(
+        '--allow-host <name>',
+        'also accept this name in the Host header, as behind a proxy',
+        hostNamesArgument,
+      ),
     )
     .option('--tokens <folder>', 'require a token of an identity in this folder; see `kvctl token`')
     .option('--tls-cert <file>', "the gateway's HTTPS certificate, in PEM format")
@@ -99,8 +102,8 @@ export async function runGateway(
   await serveGateway(settings, { ...DEFAULT_FLAGS, ...flags });
 }
 
-function hostNamesArgument(text: string, previous?: string[]): string[] {
-  const names = listArgument(text.toLowerCase(), previous);
+function hostNamesArgument(text: string): string[] {
+  const names = listArgument(text.toLowerCase());
   if (names.every((name) => /^(?:[\w.-]+|\[[\da-f:.]+\])$/.test(name))) return names;
   throw new InvalidArgumentError('It must be a host name or an address, without a port.');
 }

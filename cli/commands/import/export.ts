@@ -1,4 +1,4 @@
-// `kvctl export` scans the keys of a cluster, or of one prefix, and streams them to a file or
+// `kvctl export` scans the keys of a cluster, or of some prefixes, and streams them to a file or
 // standard output as JSON or CSV.
 
 import { scanEntries, viewOf } from '../../../src/client/internal.js';
@@ -13,13 +13,13 @@ import { note, writeData } from '../../output/output.js';
 import { OutputFile } from '../../output/output-file.js';
 import { Progress } from '../../output/progress.js';
 import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
-import { keyArgument, keyHexOption, type Settings } from '../../options/settings.js';
+import { keyHexOption, type Settings } from '../../options/settings.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { parsePrefixList, type PrefixListFlags } from '../../options/prefixes.js';
+import { ListOption } from '../../options/repetition.js';
 
-interface ExportOptions {
-  readonly prefix?: string;
-  readonly keyHex?: true;
+interface ExportOptions extends PrefixListFlags {
   readonly values?: true;
   readonly format?: RecordFormat;
   readonly columns?: string;
@@ -45,7 +45,7 @@ const BUFFER_CHARACTERS = 64 * 1024;
 export function exportCommand(): KvCommand {
   return new KvCommand('export', 'export keys and values to a JSON or CSV file')
     .argument('[file]', 'output file, or - for standard output (the default)')
-    .option('--prefix <prefix>', 'export only keys with this prefix')
+    .addOption(new ListOption('--prefix <prefix>', 'export only keys with this prefix'))
     .addOption(keyHexOption())
     .option('--values', 'export only the values, which must be JSON')
     .choice(
@@ -92,7 +92,7 @@ Examples:
         columns: options.columns?.split(','),
         separator: options.separator === 'tab' ? '\t' : (options.separator ?? ','),
       });
-      const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
+      const prefixes = parsePrefixList(options);
       await withKv(settings, async (kv) => {
         // Look for locked keys before the scan. Afterward, a transaction may have ended although
         // the scan saved the old values of its keys.
@@ -103,17 +103,19 @@ Examples:
         using stopped = listenForInterrupt('once');
         const { signal } = stopped;
         try {
-          const range = { prefix, consistency: settings.consistency, signal };
-          // `kv.scan` has no option for salvaging, so that mode uses the SDK's internal scan.
-          const entries = options.salvage
-            ? (scanEntries(viewOf(kv), range, 'salvage') as AsyncIterable<Entry<Uint8Array>>)
-            : kv.scan(range);
+          const scans = prefixes.map((prefix) => () => {
+            const range = { prefix, consistency: settings.consistency, signal };
+            // `kv.scan` has no option for salvaging, so that mode uses the SDK's internal scan.
+            return options.salvage
+              ? (scanEntries(viewOf(kv), range, 'salvage') as AsyncIterable<Entry<Uint8Array>>)
+              : kv.scan(range);
+          });
           const write = (text: string) =>
             output === undefined ? writeData(text) : output.write(text);
           // The byte order mark.
           if (options.bom === true) await write('\ufeff');
           const startedAtMs = performance.now();
-          const keys = await writeAll(entries, writer, write);
+          const keys = await writeAll(scans, writer, write);
           await output?.commit();
           note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - startedAtMs)}`);
           if (lockWarning) note(`warning: ${lockWarning}`);
@@ -153,23 +155,24 @@ function withSalvageAdvice(error: unknown): unknown {
   return Object.assign(error, { advice });
 }
 
-/** Writes all entries, and returns their number. */
+/** Runs the scans one after another, writes their entries, and returns their number. */
 async function writeAll(
-  entries: AsyncIterable<Entry<Uint8Array>>,
+  scans: readonly (() => AsyncIterable<Entry<Uint8Array>>)[],
   writer: ExportWriter,
   write: (text: string) => Promise<unknown> | undefined,
 ): Promise<number> {
   using progress = new Progress({ verb: 'exported', items: 'keys' });
   let keys = 0;
   let buffered = '';
-  for await (const entry of entries) {
-    buffered += writer.entry(entry);
-    keys++;
-    if (buffered.length < BUFFER_CHARACTERS) continue;
-    await write(buffered);
-    buffered = '';
-    progress.update(keys);
-  }
+  for (const scan of scans)
+    for await (const entry of scan()) {
+      buffered += writer.entry(entry);
+      keys++;
+      if (buffered.length < BUFFER_CHARACTERS) continue;
+      await write(buffered);
+      buffered = '';
+      progress.update(keys);
+    }
   await write(buffered + writer.end());
   return keys;
 }

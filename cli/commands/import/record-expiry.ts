@@ -47,8 +47,7 @@ const ALREADY_EXPIRED = { expiresAtMs: 1 };
 
 /** Returns a commander argument parser for `FIELD` or `FIELD:UNIT`. */
 export function createExpiryFieldParser(kind: ExpiryField['kind']) {
-  return (text: string, earlier?: ExpiryField): ExpiryField => {
-    if (earlier !== undefined) throw new InvalidArgumentError('It may be given only once.');
+  return (text: string): ExpiryField => {
     const [, name, unit] = /^([^:]+)(?::(ms|s|m|h|d))?$/.exec(text) ?? [];
     if (name !== undefined) return { kind, path: name.split('.'), unit: unit as Unit | undefined };
     throw new InvalidArgumentError('It must be FIELD, or FIELD:UNIT with ms, s, m, h or d.');

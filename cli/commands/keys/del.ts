@@ -1,5 +1,5 @@
-// `kvctl del` deletes the named keys, or all keys with a prefix. The command fails if a delete is
-// shadowed by a newer version of its key.
+// `kvctl del` deletes the named keys, or all keys with some prefixes. The command fails if a delete
+// is shadowed by a newer version of its key.
 
 import { orderForDeletion } from '../../../src/client/keys/bulk/deletion-order.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -15,20 +15,21 @@ import { Progress } from '../../output/progress.js';
 import { keyArgument, keyHexOption, type KeyFlags, type Settings } from '../../options/settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../../output/written-view.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { parsePrefixList, type PrefixListFlags } from '../../options/prefixes.js';
+import { ListOption } from '../../options/repetition.js';
 
 /** How many keys --prefix deletes in one batch. */
 const PAGE_KEYS = 1_000;
 const RERUN_ADVICE = 'Run the same command again to delete the rest.';
 
-interface DelOptions extends KeyFlags {
-  readonly prefix?: string;
+interface DelOptions extends KeyFlags, PrefixListFlags {
   readonly dryRun?: true;
 }
 
 export function delCommand(): KvCommand {
   return new KvCommand('del', 'delete keys')
     .argument('[keys...]', 'keys as text')
-    .option('--prefix <prefix>', 'delete all keys with this prefix')
+    .addOption(new ListOption('--prefix <prefix>', 'delete all keys with this prefix'))
     .addOption(keyHexOption())
     .option('--receipt', 'show which replicas acknowledged the delete')
     .addOption(dryRunOption().conflicts('receipt'))
@@ -45,18 +46,18 @@ Examples:
   kvctl del user/42
   kvctl del user/42 user/43 --consistency ALL
   kvctl del --prefix user/ --dry-run
-  kvctl del --prefix user/`,
+  kvctl del --prefix user/ --prefix session/`,
     )
     .run(async (settings, keyTexts: string[], options: DelOptions) => {
       const { keyHex: isHex, receipt } = options;
       if (options.prefix !== undefined) {
-        if (options.prefix === '')
+        const prefixes = parsePrefixList(options);
+        if (prefixes[0]?.length === 0)
           throw usageError('--prefix: must not be empty, because that would delete every key');
         if (keyTexts.length > 0) throw usageError('--prefix cannot be combined with keys');
         if (options.receipt === true)
           throw usageError('--receipt cannot be combined with --prefix');
-        const prefix = keyArgument(options.prefix, isHex);
-        return (options.dryRun ? previewPrefix : deletePrefixAndPrint)(settings, prefix);
+        return (options.dryRun ? previewPrefix : deletePrefixAndPrint)(settings, prefixes);
       }
       if (keyTexts.length === 0) throw usageError("missing required argument 'keys'");
       const keys = keyTexts.map((text) => keyArgument(text, isHex));
@@ -89,19 +90,22 @@ async function previewKeys(settings: Settings, keys: readonly Uint8Array[]): Pro
   await preview.end();
 }
 
-async function previewPrefix(settings: Settings, prefix: Uint8Array): Promise<void> {
+async function previewPrefix(settings: Settings, prefixes: readonly Uint8Array[]): Promise<void> {
   const preview = new Preview(settings.output);
   await withKv(settings, async (kv) => {
-    for await (const keys of scanKeyPages(kv, prefix))
+    for await (const keys of scanKeyPages(kv, prefixes))
       await preview.add(keys.map((key) => ({ change: 'delete', key })));
   });
   await preview.end();
 }
 
-async function deletePrefixAndPrint(settings: Settings, prefix: Uint8Array): Promise<void> {
+async function deletePrefixAndPrint(
+  settings: Settings,
+  prefixes: readonly Uint8Array[],
+): Promise<void> {
   const { deleted, shadowed } = await withKv(settings, async (kv) => {
     using stopped = listenForInterrupt('once');
-    return await deleteByPrefix(kv, prefix, stopped.signal);
+    return await deleteByPrefix(kv, prefixes, stopped.signal);
   });
   await printFields(settings.output, [['deleted', formatCount(deleted)]], { deleted });
   failIfShadowed(shadowed);
@@ -113,7 +117,7 @@ async function deletePrefixAndPrint(settings: Settings, prefix: Uint8Array): Pro
  */
 export async function deleteByPrefix(
   kv: Pick<Kv<Uint8Array>, 'scan' | 'batch'>,
-  prefix: Uint8Array,
+  prefixes: readonly Uint8Array[],
   signal: AbortSignal,
 ): Promise<{ deleted: number; shadowed: Written[] }> {
   using progress = new Progress({ verb: 'deleted', items: 'keys' });
@@ -121,7 +125,7 @@ export async function deleteByPrefix(
   let deleted = 0;
   let mayHaveDeleted = false;
   try {
-    for await (const keys of scanKeyPages(kv, prefix, signal)) {
+    for await (const keys of scanKeyPages(kv, prefixes, signal)) {
       const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
       for (const result of results) {
         mayHaveDeleted ||= result.ok || result.error.outcome === 'unknown';
@@ -147,18 +151,19 @@ export async function deleteByPrefix(
 }
 
 /**
- * Yields the keys with the prefix, in batches. Within a page, `orderForDeletion` puts the
+ * Yields the keys with the prefixes, in batches. Within a page, `orderForDeletion` puts the
  * checkpoints of stream consumers last, because a consumer without one would repeat events.
  */
 async function* scanKeyPages(
   kv: Pick<Kv<Uint8Array>, 'scan'>,
-  prefix: Uint8Array,
+  prefixes: readonly Uint8Array[],
   signal?: AbortSignal,
 ): AsyncGenerator<Uint8Array[]> {
   const page: Uint8Array[] = [];
-  for await (const { key } of kv.scan({ prefix, keysOnly: true, signal }))
-    // `splice(0)` returns the full page and empties the array.
-    if (page.push(key) === PAGE_KEYS) yield* orderForDeletion(page.splice(0));
+  for (const prefix of prefixes)
+    for await (const { key } of kv.scan({ prefix, keysOnly: true, signal }))
+      // `splice(0)` returns the full page and empties the array.
+      if (page.push(key) === PAGE_KEYS) yield* orderForDeletion(page.splice(0));
   yield* orderForDeletion(page);
 }
 

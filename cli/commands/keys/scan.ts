@@ -1,6 +1,8 @@
 // `kvctl scan` streams the keys of a prefix or range, with their values. This file also exports the
 // range options and formatting that `kvctl watch` and the listing commands reuse.
 
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
 import { entryView, formatIsoTime } from '../../output/entry-view.js';
@@ -10,6 +12,7 @@ import { keyArgument, keyHexOption } from '../../options/settings.js';
 import type { Entry } from '../../../src/index.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { createArrayWriter } from '../../output/json-array.js';
+import { checkPrefix } from '../../options/prefixes.js';
 
 export interface ScanFlags {
   readonly prefix?: string;
@@ -101,7 +104,10 @@ export function formatRawEntry({ key, value }: ScannedEntry): Uint8Array {
 }
 
 /** Converts the prefix argument, `--prefix`, `--from` and `--to` to the bounds of a scan. */
-export function parseKeyRange(argument: string | undefined, options: ScanFlags) {
+export function parseKeyRange(
+  argument: string | undefined,
+  options: ScanFlags,
+): { prefix?: Uint8Array; gte?: Uint8Array; lt?: Uint8Array } {
   const isHex = options.keyHex;
   if (argument !== undefined && options.prefix !== undefined) {
     throw usageError('a prefix argument cannot be combined with --prefix');
@@ -110,11 +116,16 @@ export function parseKeyRange(argument: string | undefined, options: ScanFlags) 
   if (prefix !== undefined && (options.from !== undefined || options.to !== undefined)) {
     throw usageError('a prefix cannot be combined with --from or --to');
   }
-  return {
-    ...(prefix !== undefined && prefix !== '' && { prefix: keyArgument(prefix, isHex) }),
-    ...(options.from !== undefined && { gte: keyArgument(options.from, isHex) }),
-    ...(options.to !== undefined && { lt: keyArgument(options.to, isHex) }),
-  };
+  if (prefix) return { prefix: checkPrefix('prefix', keyArgument(prefix, isHex)) };
+  const [gte, lt] = [options.from, options.to].map((text) =>
+    text === undefined ? undefined : keyArgument(text, isHex),
+  );
+  if (lt !== undefined && compareKeys(gte ?? NO_BYTES, lt) >= 0)
+    throw usageError(
+      `--to: must ${gte?.length ? 'sort after --from' : 'not be empty'}, or no key is in the range`,
+      'The range includes --from and excludes --to. --from is the lower key, also for a reverse scan.',
+    );
+  return { ...(gte && { gte }), ...(lt && { lt }) };
 }
 
 async function printEach(

@@ -109,7 +109,8 @@ gateway:
   timeoutSeconds: 5
   # How long a terminating pod keeps serving. This should exceed the time that your balancer takes to notice.
   stopDelaySeconds: 10
-  # Further options for `kvctl gateway`, such as [--idle-timeout=11m].
+  # Further options for `kvctl gateway`, such as [--idle-timeout=11m]. An option that the chart
+  # sets itself, such as --timeout, must not be repeated here.
   args: []
   resources:
     requests: { cpu: 250m, memory: 256Mi }

@@ -12,7 +12,7 @@ import {
   restoreKeys,
   RestoreTally,
 } from '../../../cli/commands/backup/restore-run.js';
-import { selectPrefix, selectKeys } from '../../../cli/commands/backup/selection.js';
+import { selectPrefixes, selectKeys } from '../../../cli/commands/backup/selection.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { Snapshot } from '../../../src/client/keys/bulk/snapshot.js';
@@ -258,19 +258,19 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     await backups.take(kv, { origin: { cluster: 'c', identity: '', prefix: 'u/' } });
     const { chain } = backups;
     await Promise.all([kv.delete('u/a'), kv.put('u/b', 'new'), kv.put('u/d', 'new')]);
-    // u/b and u/d now differ from the backup. `selectPrefix(chain, from, to)` restores `from` under
+    // u/b and u/d now differ from the backup. `selectPrefixes(chain, from, to)` restores `from` under
     // `to`.
     await expect(restoreInto(kv, chain)).rejects.toThrow(
       'has 2 keys that the backup does not contain',
     );
     // With this prefix, the key u/brief would exceed the limit of 4,096 bytes.
     await expect(
-      restoreInto(kv, chain, selectPrefix(chain, 'u/', 'x'.repeat(4_093))),
+      restoreInto(kv, chain, selectPrefixes(chain, ['u/'], 'x'.repeat(4_093))),
     ).rejects.toThrow('1 to 4096 bytes');
     await expect(
-      restoreInto(kv, chain, { ...selectPrefix(chain, 'u/typo', 'u/'), onConflict: 'replace' }),
+      restoreInto(kv, chain, { ...selectPrefixes(chain, ['u/typo'], 'u/'), onConflict: 'replace' }),
     ).rejects.toThrow('has no key under "u/typo"');
-    expect(() => selectPrefix(chain, 'z')).toThrow('only keys that begin with "u/"');
+    expect(() => selectPrefixes(chain, ['z'])).toThrow('only keys that begin with "u/"');
     expect(await contentsOf(kv)).toEqual({ 'u/b': 'new', 'u/c': '3', 'u/d': 'new', z: 'outside' });
     // u/a is written, u/c is unchanged, u/b and u/d are kept, and u/brief has expired.
     expect(await restoreInto(kv, chain, { onConflict: 'keep' })).toEqual({
@@ -280,8 +280,8 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
       kept: 2,
       expired: 1,
     });
-    await restoreInto(kv, chain, { ...selectPrefix(chain, ''), onConflict: 'replace' });
-    await restoreInto(kv, chain, selectPrefix(chain, 'u/c', 'copy'));
+    await restoreInto(kv, chain, { ...selectPrefixes(chain, ['']), onConflict: 'replace' });
+    await restoreInto(kv, chain, selectPrefixes(chain, ['u/c'], 'copy'));
     expect(await contentsOf(kv)).toEqual({
       copy: '3',
       'u/a': '1',
@@ -289,6 +289,49 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
       'u/c': '3',
       z: 'outside',
     });
+  }));
+
+test('a chain of several prefixes restores the keys under them, and never those between them', () =>
+  onQuietCluster({}, async (sim, kv) => {
+    const origin = { cluster: 'c', identity: '', prefix: ['t/a/', 't/c/'] };
+    await kv.putMany(['t/a/1', 't/b/1', 't/c/1'].map((key) => [key, 'first']));
+    const backups = new SimBackups(sim.world);
+    await backups.take(kv, { origin });
+    await kv.put('t/c/2', 'second');
+    await backups.take(kv, { origin });
+    const { chain } = backups;
+    expect(chain.map(({ header }) => header.backup)).toEqual([2, 2]);
+    await kv.putMany(['t/a/1', 't/a/2', 't/b/1', 't/c/2'].map((key) => [key, 'later']));
+
+    expect(() => selectPrefixes(chain, ['t/a/', 't/b/'])).toThrow('begin with "t/a/" or "t/c/"');
+    expect(() => selectKeys(chain, ['t/a/1', 't/b/1'])).toThrow('--key "t/b/1"');
+    expect(() => selectPrefixes(chain, undefined, 'x/')).toThrow('--to replaces a single prefix');
+    await expect(
+      restoreInto(kv, chain, {
+        ...selectPrefixes(chain, ['t/a/2', 't/c/']),
+        onConflict: 'replace',
+      }),
+    ).rejects.toThrow('has no key under "t/a/2"');
+
+    await restoreInto(kv, chain, { onConflict: 'replace' });
+    await restoreInto(kv, chain, selectPrefixes(chain, ['t/'], 'copy/'));
+    const saved = { 'a/1': 'first', 'c/1': 'first', 'c/2': 'second' };
+    expect(await contentsOf(kv.namespace('t/'))).toEqual({ ...saved, 'b/1': 'later' });
+    expect(await contentsOf(kv.namespace('copy/'))).toEqual(saved);
+  }));
+
+test('--replace refuses a prefix whose saved keys have all expired, also beside another prefix', () =>
+  onQuietCluster({}, async (sim, kv) => {
+    await Promise.all([kv.put('a/1', 'saved'), kv.put('b/1', 'saved', { ttlMs: 60_000 })]);
+    const backups = new SimBackups(sim.world);
+    await backups.take(kv);
+    await sim.world.kernel.sleep(60_000);
+    await kv.put('b/2', 'later');
+    const selection = selectPrefixes(backups.chain, ['a/', 'b/']);
+    await expect(
+      restoreInto(kv, backups.chain, { ...selection, onConflict: 'replace' }),
+    ).rejects.toThrow('--replace would delete keys instead of restoring them');
+    expect(await contentsOf(kv)).toEqual({ 'a/1': 'saved', 'b/2': 'later' });
   }));
 
 test('a restore of single keys does not touch longer keys with the same beginning, and fails if one is not in the backup', () =>

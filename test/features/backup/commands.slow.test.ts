@@ -27,6 +27,8 @@ import { toLatin1 } from '../../../src/core/bytes.js';
 
 /** A real chain of two files, which every release must be able to restore. */
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
+/** The same for a backup of several prefixes. */
+const FORMAT_2 = join(ROOT, 'test/features/backup/format-2');
 
 let cluster: InProcessCluster;
 let kv: Kv<string>;
@@ -126,6 +128,32 @@ test('a backup of format 1 is listed, printed and restored', async () => {
     [toLatin1(Buffer.from('größe')), 'two\nlines'],
     ['\u00ff\0', '\u0080\0'],
   ]);
+});
+
+test('a backup of format 2 is restored', async () => {
+  await resultOf(startAs('writer', 'restore', FORMAT_2, '--prefix', '', '--to', 'two/'));
+  expect(await contentsOf(kv.namespace('two/'))).toEqual({ 'a/1': 'second', 'c/1': 'first' });
+});
+
+test('backup, export, del and restore take several prefixes, which may overlap', async () => {
+  const folder = join(cluster.folder, 'tenant');
+  const run = (...args: string[]) => resultOf(startAs('writer', ...args));
+  const prefixes = ['t/c/', 't/a/1', 't/a/', 't/c/'].flatMap((prefix) => ['--prefix', prefix]);
+  const contents = { 'a/1': 'v', 'a/2': 'v', 'b/1': 'v', 'c/1': 'v' };
+  await kv.namespace('t/').putMany(Object.entries(contents));
+  expect(await resultOf(startAs('reader', 'backup', folder, ...prefixes))).toMatchObject({
+    keys: 3,
+  });
+  expect(await run('export', '--format', 'json', ...prefixes)).toMatchObject(
+    ['t/a/1', 't/a/2', 't/c/1'].map((key) => ({ key })),
+  );
+  expect(await run('del', ...prefixes)).toEqual({ deleted: 3 });
+  expect(await contentsOf(kv.namespace('t/'))).toEqual({ 'b/1': 'v' });
+  expect(await run('restore', folder, ...prefixes, '--replace')).toMatchObject({ written: 3 });
+  expect(await contentsOf(kv.namespace('t/'))).toEqual(contents);
+
+  const { code, stderr } = await startAs('reader', 'backup', folder, '--prefix', 't/a/').ended;
+  expect(`${code} ${stderr}`).toMatch(/^1 .*OTHER_BACKUPS/s);
 });
 
 test('--check-latest reports a backup that is too old, and nothing is restored from a damaged chain', async () => {

@@ -10,7 +10,7 @@ import { latin1ToKey, mergeKeys } from '../../../cli/commands/backup/key-merge.j
 import { parseSnapshotTime } from '../../../cli/commands/backup/restore.js';
 import { findSavedAccess } from '../../../cli/commands/backup/saved-access.js';
 import {
-  selectPrefix,
+  selectPrefixes,
   readSelectedLines,
   selectKeys,
 } from '../../../cli/commands/backup/selection.js';
@@ -176,7 +176,7 @@ test('the error names a file that is missing, swapped, from another chain or in 
       (await backUpStates([{ a: '1' }, { a: '2' }], { identity: 'b' })).get(second),
       'cluster c (b)',
     ],
-    [Buffer.from('{"backup":2}\n'), 'has format 2'],
+    [Buffer.from('{"backup":3}\n'), 'has format 3'],
   ] as const) {
     folder.files.set(second, bytes);
     await expect(readState(folder)).rejects.toThrow(problem);
@@ -315,7 +315,7 @@ test('--at needs a valid date with a time zone, and also accepts the time in a f
 async function linesOf(...states: State[]) {
   const folder = await backUpStates(states);
   return (
-    await collect(readSelectedLines({ ...selectPrefix(await openChainAt(folder)), folder }))
+    await collect(readSelectedLines({ ...selectPrefixes(await openChainAt(folder)), folder }))
   ).flat();
 }
 
@@ -333,7 +333,7 @@ test('restoring a key or prefix that a snapshot lacks fails, and names the newes
       const at = choice % all.length;
       const chain = await openChainAt(folder, START_MS + at * 1_000);
       const selection = {
-        ...(isKey ? selectKeys(chain, ['a']) : selectPrefix(chain, 'a')),
+        ...(isKey ? selectKeys(chain, ['a']) : selectPrefixes(chain, ['a'])),
         folder,
       };
       const wanted = all.map((one) =>

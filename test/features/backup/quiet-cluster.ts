@@ -5,7 +5,7 @@ import {
   RestoreTally,
   type RestoreJob,
 } from '../../../cli/commands/backup/restore-run.js';
-import { selectPrefix } from '../../../cli/commands/backup/selection.js';
+import { selectPrefixes } from '../../../cli/commands/backup/selection.js';
 import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -63,7 +63,7 @@ export function buildRestoreJob(
   overrides: Partial<RestoreJob>,
 ): RestoreJob {
   return {
-    ...selectPrefix(chain),
+    ...selectPrefixes(chain),
     kv: kv.withCodec(bytesCodec),
     onConflict: 'refuse',
     time: connectionOf(kv),

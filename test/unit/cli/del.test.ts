@@ -25,7 +25,7 @@ function deleteWith(resultOf: (at: number) => unknown, signal = new AbortControl
     },
     batch: async (operations: unknown[]) => operations.map(() => resultOf(sent++)),
   };
-  return deleteByPrefix(kv as unknown as Cluster, Buffer.from('k/'), signal);
+  return deleteByPrefix(kv as unknown as Cluster, [Buffer.from('k/')], signal);
 }
 
 test('del --prefix completes its batch after a signal, and says how many keys it has deleted', async () => {
