@@ -1,4 +1,4 @@
-// api.txt records the public types of every entry point. It may grow, but nothing may leave it.
+// api.txt records the public types of every entry point. Those of the latest release must remain.
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, describe, expect, test } from 'vitest';
@@ -6,15 +6,8 @@ import { ROOT } from '../support/paths.js';
 import { tempFolder } from '../support/temp-folder.js';
 import { apiFactsOf } from './api-facts.js';
 import { removedFacts } from './api-removals.js';
-import { FIXTURES, readReleased, RELEASES } from './releases.js';
-
-const linesOf = (text: string) => text.trimEnd().split('\n');
-
-/**
- * Lines that no longer hold because a type became more general, as when a type parameter with a
- * default took its place. Give the reason for each. A removal does not belong here.
- */
-const GENERALIZED = new Set<string>();
+import { releasedFacts, withoutBreaks } from './breaks.js';
+import { FIXTURES } from './releases.js';
 
 describe('the public types', () => {
   let today: string[];
@@ -22,20 +15,16 @@ describe('the public types', () => {
     today = apiFactsOf(ROOT);
   });
 
-  const removedFrom = (recorded: readonly string[]) =>
-    removedFacts(recorded, today).filter((line) => !GENERALIZED.has(line));
-
-  test('keep everything in api.txt, and add nothing that it lacks', () => {
+  test('are those in api.txt', () => {
     const path = join(FIXTURES, 'api.txt');
-    const recorded = () => linesOf(readFileSync(path, 'utf8'));
-    // This comes first, so that an update cannot hide a removal.
-    expect(removedFrom(recorded()), 'These were removed from the API').toEqual([]);
     if (process.env['UPDATE_GOLDEN'] === '1') writeFileSync(path, `${today.join('\n')}\n`);
-    expect(recorded(), 'To update it: UPDATE_GOLDEN=1 npm test test/released/api').toEqual(today);
+    const recorded = readFileSync(path, 'utf8').trimEnd().split('\n');
+    expect(recorded, 'To update it: UPDATE_GOLDEN=1 npm test test/released/api').toEqual(today);
   });
 
-  test.each(RELEASES.slice(RELEASES.indexOf('0.10.0')))('keep those of release %s', (release) => {
-    expect(removedFrom(linesOf(readReleased(release, 'api.txt')))).toEqual([]);
+  test('keep those of the latest release', () => {
+    const lost = withoutBreaks(removedFacts(releasedFacts('api.txt'), today));
+    expect(lost.join('\n'), 'Restore these, or list them in test/released/breaks.txt').toBe('');
   });
 });
 

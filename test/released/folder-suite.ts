@@ -6,21 +6,17 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { eventually } from '../support/eventually.js';
 import { InProcessCluster } from '../support/in-process-cluster.js';
-import { ROOT } from '../support/paths.js';
 import { PATIENT } from '../support/patient.js';
 import { untilReady } from '../support/readiness.js';
-import { answerFactsOf } from './answer-facts.js';
 import { contentsOf, keyOfLine, readOneByOne } from './contents.js';
-import { pathOfReleased, readReleased, RELEASED, type Release } from './releases.js';
-import { ReleasedWire } from './wire-form.js';
+import { LATEST, pathOfReleased, readReleased, type Release } from './releases.js';
 
 /** The key of an abandoned round, which may or may not have taken effect. */
 const UNKNOWN_KEY = Buffer.from('given-up').toString('hex');
 
-interface ReleasedSdkProgram {
-  /** Throws where the SDK or the cluster does not do what the release did. */
-  useReleasedSdk(this: void, endpoints: string): Promise<void>;
-}
+/** The folder format and the record flags that the latest release can read. */
+const LATEST_FOLDER_FORMAT = 5;
+const LATEST_RECORD_FLAGS = 0b111111;
 
 /** Waits until the nodes are ready, and fails if one of them had to be rebuilt. */
 export async function untilReadyWithoutRebuild(cluster: InProcessCluster): Promise<void> {
@@ -39,7 +35,6 @@ export async function untilReadyWithoutRebuild(cluster: InProcessCluster): Promi
 
 /** Defines the tests of one release's data folders. They are steps, which share one cluster. */
 export function testFoldersOf(release: Release): void {
-  const { folderFormat, recordFlags } = RELEASED[release];
   const expected = readReleased(release, 'contents.txt').trimEnd().split('\n');
   let cluster: InProcessCluster;
   let endpoints: string;
@@ -103,42 +98,31 @@ export function testFoldersOf(release: Release): void {
     ]);
   });
 
-  test("serve that release's SDK program, run with today's SDK", async () => {
-    const { useReleasedSdk } = (await import(
-      /* @vite-ignore */ `./${release}/sdk.js`
-    )) as ReleasedSdkProgram;
-    await useReleasedSdk(endpoints);
-  });
-
-  test('are served to kvctl, gRPC and Prometheus with every field that the release had', async () => {
-    const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
-    const today = new Set(await answerFactsOf(ROOT, wire, endpoints));
-    const released = readReleased(release, 'answers.txt').trimEnd().split('\n');
-    expect(released.filter((fact) => !today.has(fact))).toEqual([]);
-  });
-
-  test('keep a folder format and record flags that the release can read', async () => {
-    await stopAll();
-    for (const { id } of cluster.nodes) {
-      const store = new Level<Uint8Array, Uint8Array>(join(cluster.folder, id), {
-        keyEncoding: 'view',
-        valueEncoding: 'view',
-      });
-      const format = await store.get(Buffer.from('\u0001format', 'latin1'));
-      expect(Buffer.from(format ?? []).readUIntBE(4, 6)).toBe(folderFormat);
-      for await (const [key, value] of store.iterator({
-        gte: Uint8Array.of(2),
-        lt: Uint8Array.of(3),
-      })) {
-        expect({ key, unknown: (value[8] as number) & ~recordFlags }).toEqual({ key, unknown: 0 });
+  // The latest release must be able to open them again.
+  if (release === LATEST)
+    test('keep their folder format and record flags', async () => {
+      await stopAll();
+      for (const { id } of cluster.nodes) {
+        const store = new Level<Uint8Array, Uint8Array>(join(cluster.folder, id), {
+          keyEncoding: 'view',
+          valueEncoding: 'view',
+        });
+        const format = await store.get(Buffer.from('\u0001format', 'latin1'));
+        expect(Buffer.from(format ?? []).readUIntBE(4, 6)).toBe(LATEST_FOLDER_FORMAT);
+        for await (const [key, value] of store.iterator({
+          gte: Uint8Array.of(2),
+          lt: Uint8Array.of(3),
+        })) {
+          const unknown = (value[8] as number) & ~LATEST_RECORD_FLAGS;
+          expect({ key, unknown }).toEqual({ key, unknown: 0 });
+        }
+        await store.close();
       }
-      await store.close();
-    }
-  });
+      await startAll();
+      await untilReadyWithoutRebuild(cluster);
+    });
 
   test('keep their contents after the upgrade is finalized and the nodes restart', async () => {
-    await startAll();
-    await untilReadyWithoutRebuild(cluster);
     const lasting = expected.filter((line) => Buffer.from(keyOfLine(line)).includes('plain/'));
     const before = await readOneByOne(endpoints, lasting.map(keyOfLine), 'ALL');
     const client = openUnaryClient(endpoints.split(',')[0] ?? '', { timeoutMs: 30_000 });

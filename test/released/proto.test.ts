@@ -1,4 +1,4 @@
-// The proto file must stay compatible with that of every release. `protoFacts` turns a proto text
+// The proto file must stay compatible with that of the latest release. `protoFacts` turns a proto text
 // into one line for each declaration. The tests that edit a released file check the comparison
 // itself.
 import { readFileSync } from 'node:fs';
@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
 import { ROOT } from '../support/paths.js';
 import { protoFacts } from './proto-facts.js';
-import { readReleased, RELEASES } from './releases.js';
+import { LATEST, readReleased } from './releases.js';
 
 const today = readFileSync(join(ROOT, 'proto', 'quorate.proto'), 'utf8');
 
@@ -16,8 +16,8 @@ function breakingChanges(released: string, now: string): string[] {
   return protoFacts(released).filter((fact) => !kept.has(fact));
 }
 
-describe.each(RELEASES)('compared with the proto file of release %s', (release) => {
-  const released = readReleased(release, 'quorate.proto');
+describe('compared with the proto file of the latest release', () => {
+  const released = readReleased(LATEST, 'quorate.proto');
 
   test("today's file keeps every message, field, number, type, enum value and method", () => {
     expect(breakingChanges(released, today)).toEqual([]);

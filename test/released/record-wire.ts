@@ -1,5 +1,5 @@
 import { execFile } from 'node:child_process';
-import { cpSync, rmSync } from 'node:fs';
+import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { NO_FAULT_SETTINGS, type FaultSettings } from '../../src/wire/messages/reports.js';
@@ -16,7 +16,7 @@ const run = promisify(execFile);
 const HORIZONS_WITHIN_MS = 400_000;
 
 /** Makes the release's nodes and clients send every kind of message, and returns the traffic. */
-export async function tapRelease(checkout: string, release: string): Promise<TappedStream[]> {
+export async function tapRelease(checkout: string): Promise<TappedStream[]> {
   await using cluster = await createReleasedCluster(checkout, 4);
   const endpoints = cluster.endpoints.join();
   const options = { program: kvctlOf(checkout), endpoints: cluster.endpoints };
@@ -24,7 +24,7 @@ export async function tapRelease(checkout: string, release: string): Promise<Tap
   try {
     await cluster.launch();
     const from = performance.now();
-    await useSdk(checkout, release, endpoints);
+    await useSdk(checkout, endpoints);
     await kvctlOk('bench --workload A --records 200 --operations 1000', options);
     await eventually(
       'fences move',
@@ -67,7 +67,7 @@ export async function tapRelease(checkout: string, release: string): Promise<Tap
     cluster.node('n3').launch();
     await setFaults(cluster, ['n1'], {});
     await cluster.ready();
-    await useSdk(checkout, release, endpoints);
+    await useSdk(checkout, endpoints);
     return taps.flatMap(({ streams }) => streams);
   } finally {
     for (const tap of taps) tap.close();
@@ -96,13 +96,7 @@ function setFaults(
   return Promise.all(ids.map((id) => cluster.node(id).ask((node) => node.setFaults(all))));
 }
 
-/** The programs find the SDK by the name of its package, so they have to lie in the checkout. */
-async function useSdk(checkout: string, release: string, endpoints: string): Promise<void> {
-  const there = join(checkout, 'dist', 'released-programs');
-  cpSync(import.meta.dirname, there, { recursive: true });
-  try {
-    await run(process.execPath, [join(there, release, 'sdk.js'), endpoints]);
-  } finally {
-    rmSync(there, { recursive: true });
-  }
+/** Runs the release's own copy of the program in sdk/. */
+async function useSdk(checkout: string, endpoints: string): Promise<void> {
+  await run(process.execPath, [join(checkout, 'dist/test/released/sdk/main.js'), endpoints]);
 }

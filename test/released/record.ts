@@ -55,9 +55,6 @@ const wire = new ReleasedWire(readFileSync(proto, 'utf8'));
 }
 
 // Each takes some minutes, because it waits until tombstones are dropped.
-const [streams] = await Promise.all([
-  tapRelease(checkout, version),
-  recordFolders(checkout, folder),
-]);
+const [streams] = await Promise.all([tapRelease(checkout), recordFolders(checkout, folder)]);
 const exchanges = [...examplesOf(wire, streams), ...rareExchanges(wire)];
 writeFileSync(join(folder, 'wire.txt'), writeExchanges(exchanges));

@@ -5,27 +5,28 @@ import { ROOT } from '../support/paths.js';
 
 export const FIXTURES = join(ROOT, 'test', 'released');
 
-/**
- * The supported releases. Each has a folder of recorded messages and data. `folderFormat` and
- * `recordFlags` are the data folder format and the record flags that the release can read.
- */
+/** The commit of each release. Each has a folder of the data that it stored. */
 export const RELEASED = {
-  '0.1.0': { commit: '4bc9043', folderFormat: 4, recordFlags: 0b11111 },
-  '0.2.0': { commit: 'e28e4af', folderFormat: 5, recordFlags: 0b111111 },
-  '0.3.0': { commit: '441c3985', folderFormat: 5, recordFlags: 0b111111 },
-  '0.4.0': { commit: '1939fe5f', folderFormat: 5, recordFlags: 0b111111 },
-  '0.5.0': { commit: 'c7abb74c', folderFormat: 5, recordFlags: 0b111111 },
-  '0.6.0': { commit: '84e8fa49', folderFormat: 5, recordFlags: 0b111111 },
-  '0.7.0': { commit: '0d9befa6', folderFormat: 5, recordFlags: 0b111111 },
-  '0.8.0': { commit: '31c56dcc', folderFormat: 5, recordFlags: 0b111111 },
-  '0.9.0': { commit: '484c8b4b', folderFormat: 5, recordFlags: 0b111111 },
-  '0.10.0': { commit: '9989e1f0', folderFormat: 5, recordFlags: 0b111111 },
+  '0.1.0': '4bc9043',
+  '0.2.0': 'e28e4af',
+  '0.3.0': '441c3985',
+  '0.4.0': '1939fe5f',
+  '0.5.0': 'c7abb74c',
+  '0.6.0': '84e8fa49',
+  '0.7.0': '0d9befa6',
+  '0.8.0': '31c56dcc',
+  '0.9.0': '484c8b4b',
+  '0.10.0': '9989e1f0',
+  '0.11.0': '8c8e7f63',
 };
 
 export type Release = keyof typeof RELEASED;
 
 /** From the oldest to the latest. */
 export const RELEASES = Object.keys(RELEASED) as Release[];
+
+/** The only release whose nodes, SDK and kvctl must work with today's. */
+export const LATEST = RELEASES.at(-1) as Release;
 
 export function pathOfReleased(release: string, file: string): string {
   return join(FIXTURES, release, file);

@@ -11,11 +11,8 @@ export async function surfaceOf(checkout: string): Promise<string[]> {
   );
   const config = await loadModule<{
     SETTINGS: typeof SETTINGS;
-    toEnvironmentName?: typeof toEnvironmentName;
-    /** Its name before release 0.7.0. */
-    environmentName: typeof toEnvironmentName;
+    toEnvironmentName: typeof toEnvironmentName;
   }>(checkout, 'cli/commands/serve/config.js');
-  const variableOf = config.toEnvironmentName ?? config.environmentName;
   const exits = {
     ...(await loadModule<ExitCodes>(checkout, 'cli/output/failure.js')),
     ...(await loadModule<ExitCodes>(checkout, 'src/core/errors.js')),
@@ -23,7 +20,9 @@ export async function surfaceOf(checkout: string): Promise<string[]> {
   return [
     ...commandFacts(program.createProgram()),
     ...config.SETTINGS.map(({ name }) => `kvctl serve: ${name} in the config file`),
-    ...config.SETTINGS.map(({ name }) => `kvctl serve: ${variableOf(name)} in the environment`),
+    ...config.SETTINGS.map(
+      ({ name }) => `kvctl serve: ${config.toEnvironmentName(name)} in the environment`,
+    ),
     ...exitFacts(exits),
   ];
 }

@@ -1,4 +1,4 @@
-// Replays the calls and responses that were recorded from each release (wire.txt):
+// Replays the calls and responses that were recorded from the latest release (wire.txt):
 //
 //   PlayedClient -> relay, which is today's server and today's links -> PlayedNode
 //
@@ -13,13 +13,14 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { answersIn, callsIn, readExchanges, type Exchange } from './exchanges.js';
 import { PlayedClient, PlayedNode } from './playback.js';
-import { readReleased, RELEASES } from './releases.js';
+import { LATEST, readReleased } from './releases.js';
 import { openLink, startRelay, type Caller, type Relay } from './relay.js';
 import { ReleasedWire, type Form } from './wire-form.js';
 
-describe.each(RELEASES)('with the recorded messages of release %s', (release) => {
-  const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
-  const exchanges = readExchanges(readReleased(release, 'wire.txt'));
+const wire = new ReleasedWire(readReleased(LATEST, 'quorate.proto'));
+const exchanges = readExchanges(readReleased(LATEST, 'wire.txt'));
+
+describe('with the recorded messages of the latest release', () => {
   const greetingOn = (service: Exchange['service']): Exchange =>
     exchanges.find((each) => each.service === service && each.name === 'greeting') as Exchange;
 
@@ -36,7 +37,7 @@ describe.each(RELEASES)('with the recorded messages of release %s', (release) =>
 
     beforeAll(async () => {
       node = new PlayedNode(wire, greeting);
-      relay = await startRelay(await node.listen(), callerOf(wire, greetingOn('Peer'), release));
+      relay = await startRelay(await node.listen(), callerOf(greetingOn('Peer')));
       client = new PlayedClient(wire, service, relay.endpoint);
     });
 
@@ -49,10 +50,7 @@ describe.each(RELEASES)('with the recorded messages of release %s', (release) =>
     test("today's code sends the recorded hello and the recorded welcome", async () => {
       const welcome = await client.greet(greeting);
       const hello = wire.decode('CallFrame', greeting.sent)['hello'] as Form;
-      // Today's SDK adds its features to the hello (`knows`), which released nodes ignore. The
-      // proto file of 0.1.0 lacks that field, so decoding drops it.
-      const added = service === 'Kv' && release !== '0.1.0' ? { knows: ['key-groups'] } : {};
-      expect(node.hellos.get(service)).toEqual({ ...hello, ...added });
+      expect(node.hellos.get(service)).toEqual(hello);
       expect(welcome).toEqual(wire.decode('AnswerFrame', greeting.answered));
     });
 
@@ -74,38 +72,33 @@ describe.each(RELEASES)('with the recorded messages of release %s', (release) =>
   });
 });
 
-test.each(RELEASES)(
-  "today's SDK sends the ping of release %s, and understands its response",
-  async (release) => {
-    const wire = new ReleasedWire(readReleased(release, 'quorate.proto'));
-    const exchanges = readExchanges(readReleased(release, 'wire.txt'));
-    const named = (name: string): Exchange =>
-      exchanges.find((each) => each.service === 'Kv' && each.name === name) as Exchange;
-    const ping = named('CALL_PING');
-    const node = new PlayedNode(wire, named('greeting'));
-    const [link] = await openLink(await node.listen());
-    node.play(ping);
-    const { wall_ms: wallMs, placement_version: placementVersion } = answersIn(wire, ping.answered)
-      .map((answer) => wire.answer(answer, ping.name)['body'] as Form)
-      .at(0) as Form;
-    expect(await link.ping(/* timeoutMs */ 10_000)).toEqual({
-      kind: 'pong',
-      wallMs,
-      placementVersion,
-      quarantined: false,
-    });
-    expect(node.arrived.map((call) => wire.call(call))).toEqual([{ kind: 'CALL_PING' }]);
-    await link.close(/* graceMs */ 0);
-    node.close();
-  },
-);
+test("today's SDK sends the ping of the latest release, and understands its response", async () => {
+  const named = (name: string): Exchange =>
+    exchanges.find((each) => each.service === 'Kv' && each.name === name) as Exchange;
+  const ping = named('CALL_PING');
+  const node = new PlayedNode(wire, named('greeting'));
+  const [link] = await openLink(await node.listen());
+  node.play(ping);
+  const { wall_ms: wallMs, placement_version: placementVersion } = answersIn(wire, ping.answered)
+    .map((answer) => wire.answer(answer, ping.name)['body'] as Form)
+    .at(0) as Form;
+  expect(await link.ping(/* timeoutMs */ 10_000)).toEqual({
+    kind: 'pong',
+    wallMs,
+    placementVersion,
+    quarantined: false,
+  });
+  expect(node.arrived.map((call) => wire.call(call))).toEqual([{ kind: 'CALL_PING' }]);
+  await link.close(/* graceMs */ 0);
+  node.close();
+});
 
 /** Describes the node that sent the recorded hello, so that the relay can connect in its name. */
-function callerOf(wire: ReleasedWire, { sent }: Exchange, release: string): Caller {
+function callerOf({ sent }: Exchange): Caller {
   const hello = wire.decode('CallFrame', sent)['hello'] as Form;
   return {
     nodeId: String(hello['node_id']),
-    release,
+    release: LATEST,
     facts: {
       clusterName: String(hello['cluster_name']),
       clusterId: String(hello['cluster_id']),

@@ -3,7 +3,7 @@ import { join, resolve } from 'node:path';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import { ROOT } from '../../support/paths.js';
 import { builtCheckout, commitOf } from '../checkout.js';
-import { RELEASED, RELEASES, type Release } from '../releases.js';
+import { LATEST, RELEASED, type Release } from '../releases.js';
 import { compareBuilds } from './compare.js';
 import { drawProgram } from './program.js';
 import { describeComparison, summarizeComparison } from './report.js';
@@ -30,7 +30,7 @@ const command: Command = new Command('programs')
       .argParser(wholeNumber(0))
       .conflicts(['from', 'seeds']),
   )
-  .option('--old <build>', 'a release, a commit or a built checkout', RELEASES.at(-1))
+  .option('--old <build>', 'a release, a commit or a built checkout', LATEST)
   .option('--new <build>', 'likewise (default: this checkout)')
   .addHelpText(
     'after',
@@ -68,7 +68,7 @@ process.exitCode = broken.length > 0 ? 1 : 0;
 
 function checkoutOf(option: string, build: string): string {
   if (existsSync(join(build, 'dist', 'test', 'sim'))) return resolve(build);
-  const ref = Object.hasOwn(RELEASED, build) ? RELEASED[build as Release].commit : build;
+  const ref = Object.hasOwn(RELEASED, build) ? RELEASED[build as Release] : build;
   try {
     commitOf(ref);
   } catch {

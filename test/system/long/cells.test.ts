@@ -17,7 +17,7 @@ const KEY_COUNT = 200;
 let kvctlWithoutCells = '';
 
 beforeAll(() => {
-  kvctlWithoutCells = kvctlOf(builtCheckout(RELEASED['0.9.0'].commit));
+  kvctlWithoutCells = kvctlOf(builtCheckout(RELEASED['0.9.0']));
 }, 600_000);
 
 async function fill(endpoints: readonly string[]): Promise<void> {

@@ -14,7 +14,7 @@ const REFUSAL = /has key groups, which .* does not support; upgrade it/;
 test.each(RELEASES.slice(0, RELEASES.indexOf('0.10.0')))(
   'a cluster with key groups refuses the SDK and the nodes of release %s, and they show the reason',
   async (release) => {
-    const checkout = builtCheckout(RELEASED[release].commit);
+    const checkout = builtCheckout(RELEASED[release]);
     await using cluster = await ProcessCluster.start(3, ['--key-groups']);
     const { connect } = await loadModule<typeof Sdk>(checkout, 'src/index.js');
     await expect(connect({ endpoints: [...cluster.endpoints] })).rejects.toThrow(REFUSAL);

@@ -82,7 +82,7 @@ test.for([
   'a backup moves keys, queues, streams and sagas $name',
   { timeout: 600_000 },
   async ({ release, from, to }) => {
-    const oldProgram = release ? kvctlOf(builtCheckout(release.commit)) : KVCTL;
+    const oldProgram = release ? kvctlOf(builtCheckout(release)) : KVCTL;
     await using source = await ProcessCluster.start(3, from, oldProgram);
     // With more nodes than replicas, a key that is placed by the wrong rule is missed.
     await using target = await ProcessCluster.start(6, [...to, '--cells']);

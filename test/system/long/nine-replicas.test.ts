@@ -26,7 +26,7 @@ function untilFinalized({ nodes }: ProcessCluster): Promise<void> {
 }
 
 test('a node can go back to 0.5.0 until the cluster has had more than five replicas', async () => {
-  const earlier = kvctlOf(builtCheckout(RELEASED['0.5.0'].commit));
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.5.0']));
   await using cluster = await ProcessCluster.start(3, [], earlier);
   const [n1, n3] = [cluster.node('n1'), cluster.node('n3')];
   await untilFinalized(cluster);
@@ -50,7 +50,7 @@ test('a node can go back to 0.5.0 until the cluster has had more than five repli
 });
 
 test('the SDK of every release works with six and with nine replicas', async () => {
-  const checkouts = RELEASES.map((release) => builtCheckout(RELEASED[release].commit));
+  const checkouts = RELEASES.map((release) => builtCheckout(RELEASED[release]));
   await using cluster = await ProcessCluster.start(9, ['--replication', '6']);
   await untilFinalized(cluster);
   const clients: Sdk.Kv<string>[] = [];

@@ -12,7 +12,7 @@ import { upTo } from '../../support/shared-store.js';
 
 test('the SDK of 0.7.0 and the current one never append at the same position while a stream is trimmed', async () => {
   const older = (await import(
-    join(builtCheckout(RELEASED['0.7.0'].commit), 'dist/src/index.js')
+    join(builtCheckout(RELEASED['0.7.0']), 'dist/src/index.js')
   )) as typeof current;
   await using cluster = await ProcessCluster.start(3);
   const options = { endpoints: cluster.endpoints, ...PATIENT };
@@ -45,7 +45,7 @@ test('the SDK of 0.7.0 and the current one never append at the same position whi
 
 test('consumers and producers of 0.8.0 and of this release take turns, and each event is applied once', async () => {
   const older = (await import(
-    join(builtCheckout(RELEASED['0.8.0'].commit), 'dist/src/index.js')
+    join(builtCheckout(RELEASED['0.8.0']), 'dist/src/index.js')
   )) as typeof current;
   await using cluster = await ProcessCluster.start(3);
   const options = { endpoints: cluster.endpoints, ...PATIENT };

@@ -22,7 +22,7 @@ async function restartWith(node: NodeProcess, program: string): Promise<void> {
 }
 
 describe.each(RELEASES)('a cluster of release %s', (release) => {
-  const { commit } = RELEASED[release];
+  const commit = RELEASED[release];
 
   test.runIf(RELEASES.indexOf(release) < RELEASES.indexOf('0.4.0'))(
     'cannot forward calls, and doctor says so when it reaches only one node',
@@ -47,7 +47,7 @@ describe.each(RELEASES)('a cluster of release %s', (release) => {
 
 describe('a cluster of an earlier folder format', () => {
   test('shuts out nodes of that release once it is finalized, and serves its clients', async () => {
-    const earlier = kvctlOf(builtCheckout(RELEASED['0.1.0'].commit));
+    const earlier = kvctlOf(builtCheckout(RELEASED['0.1.0']));
     await using cluster = await ProcessCluster.start(3, [], earlier);
     const [n1, n2, n3] = [cluster.node('n1'), cluster.node('n2'), cluster.node('n3')];
     const onN1 = (line: string, program = KVCTL) =>
@@ -85,7 +85,7 @@ describe('a cluster of an earlier folder format', () => {
 });
 
 test('the tools say that an upgrade from 0.8.0 is not finalized, and then why its node is rejected', async () => {
-  const earlier = kvctlOf(builtCheckout(RELEASED['0.8.0'].commit));
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.8.0']));
   await using cluster = await ProcessCluster.start(3, [], earlier);
   const n3 = cluster.node('n3');
   const onN1 = (line: string) => kvctlTranscript(`${line} --endpoints ${cluster.node().endpoint}`);
@@ -115,7 +115,7 @@ test('the tools say that an upgrade from 0.8.0 is not finalized, and then why it
 });
 
 test('the kvctl of 0.3.0 and the current one both find a cluster of the two releases healthy', async () => {
-  const earlier = kvctlOf(builtCheckout(RELEASED['0.3.0'].commit));
+  const earlier = kvctlOf(builtCheckout(RELEASED['0.3.0']));
   await using cluster = await ProcessCluster.start(3, [], earlier);
   await eventually('the new cluster has finalized itself', () =>
     cluster.nodes.some(({ log }) => log.includes('the cluster is finalized')),
