@@ -9,7 +9,7 @@ import {
 import { connect, type Socket } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { eventually } from './eventually.js';
-import { startKvctl, withDefaults, type KvctlProcess, type KvctlResult } from './kvctl.js';
+import { startKvctl, keepLast, type KvctlProcess, type KvctlResult } from './kvctl.js';
 import { freePorts } from './ports.js';
 
 export interface HttpOptions {
@@ -47,7 +47,7 @@ export class Gateway implements AsyncDisposable {
 
   /** `flags` may override the free port and the long timeout. */
   static start(endpoints: readonly string[], flags: readonly string[] = []): Promise<Gateway> {
-    const all = withDefaults(flags, { '--port': '0', '--timeout': '40s' });
+    const all = keepLast(['--port', '0', '--timeout', '40s', ...flags], ['--port', '--timeout']);
     return Gateway.of(startKvctl(['gateway', ...all], { endpoints }));
   }
 

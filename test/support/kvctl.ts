@@ -38,15 +38,18 @@ export interface KvctlProcess {
   readonly ended: Promise<KvctlResult>;
 }
 
-/** Adds the options that `args` does not have. kvctl refuses an option that is given twice. */
-export function withDefaults(args: readonly string[], defaults: Record<string, string>): string[] {
-  const given = new Set(args.map((word) => word.split('=')[0]));
-  return [
-    ...Object.entries(defaults)
-      .filter(([name]) => !given.has(name))
-      .flat(),
-    ...args,
-  ];
+/**
+ * Keeps only the last use of each of these options, with the words that follow it. A helper's
+ * defaults can then be overridden, although kvctl refuses a repetition.
+ */
+export function keepLast(args: readonly string[], names: readonly string[] = args): string[] {
+  const uses: string[][] = [];
+  for (const word of args)
+    if (word.startsWith('--') || uses.length === 0) uses.push([word]);
+    else uses.at(-1)?.push(word);
+  const isOverridden = ([name = '']: string[], index: number) =>
+    names.includes(name) && uses.slice(index + 1).some(([later]) => later === name);
+  return uses.filter((use, index) => !isOverridden(use, index)).flat();
 }
 
 /** Starts kvctl, and leaves its standard input open. */

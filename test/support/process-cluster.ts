@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { KVCTL } from './kvctl.js';
+import { keepLast, KVCTL } from './kvctl.js';
 import { freePorts } from './ports.js';
 import { untilReady } from './readiness.js';
 import { removeTempFolder, tempFolder } from './temp-folder.js';
@@ -25,7 +25,7 @@ export class NodeProcess {
   constructor(
     readonly id: string,
     readonly endpoint: string,
-    /** The arguments of `kvctl serve`. */
+    /** The arguments of `kvctl serve`. A later option overrides an earlier one. */
     public args: readonly string[],
     /** The path of `kvctl.js`, which may be that of another release. */
     public program = KVCTL,
@@ -43,7 +43,13 @@ export class NodeProcess {
 
   /** Starts the process, and does not wait for the node. */
   launch(script = this.script): ChildProcess {
-    const command = [process.execPath, ...this.nodeOptions, this.program, 'serve', ...this.args];
+    const command = [
+      process.execPath,
+      ...this.nodeOptions,
+      this.program,
+      'serve',
+      ...keepLast(this.args),
+    ];
     const child = spawn('sh', ['-c', script, 'sh', ...command], {
       stdio: ['ignore', 'ignore', 'pipe'],
       env: { ...process.env, ...this.env },
