@@ -26,7 +26,7 @@ def work(queue, handle, *, namespace, lease_seconds=30):
     path = f"jobs/{queue}"
     while not stopping:
         try:
-            # A claim takes no Idempotency-Key. Its wait is also how long a stop can take.
+            # The loop repeats a failed claim. Its wait is also how long a stop can take.
             job = send("POST", path, namespace=namespace, lease=f"{lease_seconds}s", wait="5s")
             if job:
                 on_job = partial(call, path=path, namespace=namespace, receipt=job["receipt"])

@@ -97,8 +97,8 @@ async function servePublicly(route: PublicRoute, call: HttpCall): Promise<Respon
 
 /** Serves a route with the rights of the request's identity, within the gateway's limits. */
 async function serveWithIdentity(route: HttpRoute, call: HttpCall): Promise<Response> {
-  // If the request fails before its handler runs, an earlier copy of it may still have taken
-  // effect. The flag makes the error say so.
+  // However the request fails, an earlier copy of it may have taken effect. The flag makes the error
+  // say so.
   call.hasIdempotencyKey =
     'idempotency-key' in call.incoming.headers && 'idempotency-key' in route.parameters;
   // Authenticates the request, and counts it toward the gateway's limits.
@@ -110,9 +110,6 @@ async function serveWithIdentity(route: HttpRoute, call: HttpCall): Promise<Resp
   // If the nodes reject the identity, fail at once. The SDK would keep trying to connect until the
   // timeout.
   if (client.rejection && !client.isConnected) throw client.rejection;
-  // From here on, the handler decides whether it honors the Idempotency-Key, and sets the flag
-  // again if so.
-  call.hasIdempotencyKey = false;
   // A traced request gets a `Kv` that passes its trace context on to the nodes.
   const kv = traceparent ? viewOf(client.kv).withPlan({ traceparent }).toKv() : client.kv;
   const result = await route.handle(kv, parameters, call);

@@ -30,7 +30,7 @@ const NO_ROUTE: RouteLabels = { method: '', path: '' };
 export class HttpCall {
   route = NO_ROUTE;
   status = 200;
-  /** Whether the request has an Idempotency-Key that the route honors. */
+  /** Whether the request is a write with an Idempotency-Key. */
   hasIdempotencyKey = false;
   /**
    * The response headers. The defaults keep browsers from rendering a stored value, and caches from

@@ -3,6 +3,9 @@
 // The request's writes commit in one transaction with a *marker*: a key that must be absent before
 // the commit, and holds the request's result afterward. Only one copy of the request can create the
 // marker, whichever gateways the copies reach. The others return the result in the marker.
+//
+// Locks and claims of jobs are not taken in transactions. Their markers are stored separately, by
+// `settle` and `acquire`.
 
 import { createHash } from 'node:crypto';
 import {
@@ -27,6 +30,15 @@ interface MarkerRecord {
   readonly failure?: { readonly message: string; readonly fields: Partial<ProblemDetails> };
 }
 
+/** How to get a lock or a job. Its *handle* is the lock's token, or the job's receipt. */
+interface LeaseSteps<L> {
+  take(): Promise<L | undefined>;
+  handleOf(lease: L): string;
+  giveBack(lease: L): Promise<unknown>;
+  /** Throws if the lease has ended. */
+  resume(handle: string): Promise<L>;
+}
+
 /**
  * Returns the request's marker, which may not be stored yet, or undefined if the request has no
  * Idempotency-Key.
@@ -39,7 +51,6 @@ export function markerOf(
 ): Marker | undefined {
   const id = parameters['idempotency-key'];
   if (id === undefined) return undefined;
-  call.hasIdempotencyKey = true;
   const { method, path } = call.route;
   const request = createHash('sha256')
     .update(JSON.stringify([method, path, parameters]))
@@ -89,13 +100,9 @@ export class Marker {
     if (found === undefined) {
       // The failure is stored too. Otherwise a delayed copy of the request could still succeed.
       const error = toError(outcome);
-      const record = this.#encode({ failure: { message: error.message, fields: error.fields } });
-      const stored = await this.#explainErrors(
-        this.kv.cas(this.#key, { expect: 'absent', ttlMs }, record),
-      );
-      if (stored.swapped) throw error;
-      // Another copy of the request has stored its marker in the meantime.
-      found = stored.found as Entry<Uint8Array>;
+      // Another copy of the request may have stored its marker in the meantime.
+      found = await this.#create({ failure: { message: error.message, fields: error.fields } });
+      if (found === undefined) throw error;
     }
     return { result: this.#replay(found.value) as R, version: found.version };
   }
@@ -118,17 +125,67 @@ export class Marker {
   }
 
   /**
+   * Stores `result` and returns it. If the marker exists, returns the stored result instead. This is
+   * for a write that follows, and that every copy of the request can safely make.
+   */
+  async settle<R>(result: R): Promise<R> {
+    const found = await this.#create({ result });
+    return found === undefined ? result : (this.#replay(found.value) as R);
+  }
+
+  /**
+   * Takes a lease, and stores its handle. A repeat resumes that lease instead of taking another.
+   *
+   * No client learns of a lease before its handle is stored. So a copy of the request that comes
+   * second gives its lease back unused, and the lease of a gateway that crashes just expires.
+   * Nothing is stored if no lease was taken, so that a repeat tries again.
+   */
+  async acquire<L>(steps: LeaseSteps<L>): Promise<L | undefined> {
+    const resume = ({ value }: Entry<Uint8Array>) => steps.resume(this.#replay(value) as string);
+    let found = await this.#explainErrors(this.#read());
+    if (found !== undefined) return resume(found);
+    const [attempt] = await Promise.allSettled([steps.take()]);
+    const lease = attempt.status === 'fulfilled' ? attempt.value : undefined;
+    if (lease === undefined) {
+      // Another copy may have taken the lease in the meantime.
+      found = await this.#read();
+      if (found !== undefined) return resume(found);
+      if (attempt.status === 'rejected') throw attempt.reason;
+      return undefined;
+    }
+    try {
+      found = await this.#create({ result: steps.handleOf(lease) });
+    } catch (error) {
+      // After an unknown outcome, a repeat may find the marker, and needs the lease.
+      if (error instanceof KvError && error.outcome === 'none') await steps.giveBack(lease);
+      throw error;
+    }
+    if (found === undefined) return lease;
+    await steps.giveBack(lease);
+    return resume(found);
+  }
+
+  /**
    * Returns the expiry time of the stored marker. All TTLs of one commit count from the same time,
    * so the expiry of the commit's other keys follows from it.
    */
   async readExpiry(): Promise<number | undefined> {
-    const entry = await this.kv
-      .getEntry(this.#key, { consistency: 'LINEARIZABLE' })
-      .catch((error: unknown) => {
-        // The commit has taken effect, so this error must have the outcome `unknown`.
-        throw toPartialFailure(error, '');
-      });
+    const entry = await this.#read().catch((error: unknown) => {
+      // The commit has taken effect, so this error must have the outcome `unknown`.
+      throw toPartialFailure(error, '');
+    });
     return entry?.expiresAtMs;
+  }
+
+  #read(): Promise<Entry<Uint8Array> | undefined> {
+    return this.kv.getEntry(this.#key, { consistency: 'LINEARIZABLE' });
+  }
+
+  /** Stores the marker on its own. If it exists, returns its entry instead. */
+  async #create(record: Omit<MarkerRecord, 'request'>): Promise<Entry<Uint8Array> | undefined> {
+    const options = { expect: 'absent', ttlMs: this.ttlMs } as const;
+    const stored = await this.#explainErrors(this.kv.cas(this.#key, options, this.#encode(record)));
+    return stored.swapped ? undefined : stored.found;
   }
 
   #encode(record: Omit<MarkerRecord, 'request'>): Uint8Array {

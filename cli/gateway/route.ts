@@ -11,6 +11,14 @@ export const BYTES_TYPE = 'application/octet-stream';
 export const EVENTS_TYPE = 'text/event-stream';
 /** The parameters that are headers. */
 export const HEADER_PARAMETERS = ['if-match', 'if-none-match', 'last-event-id', 'idempotency-key'];
+/** Also the headers that no route takes, but whose sender would rely on them. */
+const CHECKED_HEADERS = [
+  ...HEADER_PARAMETERS,
+  'if-unmodified-since',
+  'quorate-expires-at',
+  'x-http-method-override',
+  'x-idempotency-key',
+];
 
 /** The schema of a JSON body, or the media type of any other body. */
 export type Content = v.GenericSchema | typeof BYTES_TYPE | typeof EVENTS_TYPE;
@@ -98,10 +106,10 @@ export function getRawPath({ rawUrl = '' }: RawRequest): string {
 /** Throws INVALID_ARGUMENT if a parameter is invalid, unknown, repeated or missing. */
 export function parseParameters(
   route: RouteDescription,
-  { rawUrl = '', headers }: RawRequest,
+  request: RawRequest,
 ): Record<string, unknown> {
   const { prefix, parameters, pathParameter, queryParameters } = route;
-  const [path, query] = splitOnce(rawUrl, '?');
+  const [path, query] = splitOnce(request.rawUrl ?? '', '?');
   const input: Record<string, unknown> = {};
   if (pathParameter !== undefined)
     input[pathParameter] = percentDecode(pathParameter, path.slice(prefix.length));
@@ -118,12 +126,16 @@ export function parseParameters(
     else if (name in input) throw invalidArgument(name, 'must be given only once');
     else input[name] = decoded;
   }
-  // The schema rejects a header that the route does not take. Idempotency-Key is the exception:
-  // some clients send it with every request, and a route that does not take it is safe to repeat
-  // anyway.
-  for (const name of HEADER_PARAMETERS)
-    if (name in headers && (name !== 'idempotency-key' || name in parameters))
-      input[name] = headers[name];
+  for (const name of CHECKED_HEADERS) {
+    // Some clients send an Idempotency-Key with every request. A read has no effect to repeat.
+    if (!(name in request.headers) || (name === 'idempotency-key' && route.method === 'GET'))
+      continue;
+    // `headers` would join the values, or keep only the first.
+    const [value, second] = request.headersDistinct[name] ?? [];
+    if (second !== undefined) throw invalidArgument(name, 'must be given only once');
+    // The schema rejects a header that the route does not take.
+    input[name] = value;
+  }
   return validate(route.schema, input);
 }
 

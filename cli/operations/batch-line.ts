@@ -10,6 +10,8 @@ import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import { writtenView } from '../output/written-view.js';
 import { readJson } from '../input/record-source.js';
 import { openText } from '../input/text-encoding.js';
+import type { InputRecord } from '../input/record-assembler.js';
+import { findJsonLoss } from './json-loss.js';
 
 const OPERATION_TYPES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
 
@@ -43,6 +45,14 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
   if (ttl === undefined) return put;
   const ttlMs = typeof ttl === 'string' ? parseTtlMs(ttl) : undefined;
   return ttlMs === undefined ? { problem: `ttl: must be ${TTL_RULE}` } : { ...put, ttlMs };
+}
+
+/** Like {@link parseOperation}, for a record of the input. */
+export function parseBatchLine(record: InputRecord): ReturnType<typeof parseOperation> {
+  if ('problem' in record) return record;
+  const operation = parseOperation(record.value);
+  const loss = 'problem' in operation ? undefined : findJsonLoss(record.json);
+  return loss === undefined ? operation : { problem: loss };
 }
 
 export function formatResultLine(

@@ -21,6 +21,7 @@ import { usageError } from '../output/failure.js';
 import { formatItems, parseDurationMs } from '../output/format.js';
 import type { PlannedWrite } from '../output/preview.js';
 import { parseOperation, readOperations } from './batch-line.js';
+import { findJsonLoss } from './json-loss.js';
 
 export const OPERATION_NAMES = '"check", "put", "del", "add" or "append"';
 
@@ -49,6 +50,8 @@ export async function readTransactionLines(
   for await (const records of await readOperations(input, encoding)) {
     for (const record of records) {
       if ('problem' in record) throw invalidLineError(record, record.problem);
+      const loss = findJsonLoss(record.json);
+      if (loss !== undefined) throw invalidLineError(record, loss);
       lines.push(record);
       if (lines.length > MAX_LINES)
         throw invalidLineError(record, `the limit is ${MAX_LINES} operations`);
@@ -160,7 +163,7 @@ export class JsonTransaction {
     if (keepIdMs === undefined) throw invalidArgument('keepId', `must be ${TTL_RULE}`);
     if (keepIdMs > 0 && id === undefined) throw invalidArgument('keepId', 'requires id');
     const options = { id: id === undefined ? id : requireText('id', id), delayMs, keepIdMs };
-    this.#jobs.push(addJob(this.transaction, target, rejectLargeNumbers('data', data), options));
+    this.#jobs.push(addJob(this.transaction, target, data, options));
     const condition = id === undefined ? '' : `, unless the id ${JSON.stringify(id)} is in use`;
     this.inserts.push(`add a job to the queue ${JSON.stringify(name)}${condition}`);
   }
@@ -173,7 +176,7 @@ export class JsonTransaction {
     const getResult = appendEvents(
       this.transaction,
       this.#inNamespace(namespace).stream(name),
-      rejectLargeNumbers('events', events),
+      events,
       expected as number | undefined,
     );
     this.#appends.push({ stream: name, getResult });
@@ -215,24 +218,6 @@ export function appendEvents(
 /** Returns the SDK's internal object for the job or append that was added last. */
 function getLastInsert(transaction: Transaction<Uint8Array>): unknown {
   return (transaction as TransactionBuilder<Uint8Array>).inserts.at(-1);
-}
-
-/**
- * Returns `json`, or throws if it has a number beyond the safe integers. Jobs and events pass
- * through JavaScript, which would round a 64-bit id from another language.
- */
-export function rejectLargeNumbers<T>(field: string, json: T): T {
-  const check = (name: string, value: unknown): unknown => {
-    if (typeof value !== 'number' || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-    const problem = `the number at "${name}" is beyond ±${Number.MAX_SAFE_INTEGER}`;
-    throw invalidArgument(field, `${problem}, so it could be rounded; send it as a string`);
-  };
-  try {
-    JSON.stringify(json, check);
-  } catch (error) {
-    throw error instanceof RangeError ? invalidArgument(field, 'is nested too deeply') : error;
-  }
-  return json;
 }
 
 function requireText(field: string, value: unknown): string {

@@ -3,7 +3,7 @@
 
 import type { BatchResult, Kv } from '../../../src/index.js';
 import {
-  parseOperation,
+  parseBatchLine,
   formatProblemLine,
   readOperations,
   formatResultLine,
@@ -115,7 +115,7 @@ async function previewLine(
   preview: Preview,
   record: InputRecord,
 ): Promise<string | undefined> {
-  const operation = 'problem' in record ? record : parseOperation(record.value);
+  const operation = parseBatchLine(record);
   if ('problem' in operation) return operation.problem;
   try {
     if (operation.type !== 'get')
@@ -150,9 +150,7 @@ class BatchRunner {
   /** Runs the records concurrently, and returns one result line for each, in order. */
   async run(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
     this.lines += records.length;
-    const parsed = records.map((record) =>
-      'problem' in record ? record : parseOperation(record.value),
-    );
+    const parsed = records.map((record) => parseBatchLine(record));
     const operations = parsed.flatMap((record) => ('problem' in record ? [] : [record]));
     const results = operations.length === 0 ? [] : await kv.batch(operations);
     // `results` has no entries for invalid lines, so it needs its own index.

@@ -97,28 +97,43 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       wait: v.optional(duration(0, MAX_TIMEOUT_MS), '0s'),
       retries: v.optional(integer(0, 1_000_000), String(DEFAULT_RETRIES)),
       backoff: v.optional(duration(0, MAX_BACKOFF_MS), `${DEFAULT_BACKOFF_MS / 1_000}s`),
+      'idempotency-key': IDEMPOTENCY_KEY,
     },
     response: JOB,
-    statuses: { 204: 'No job became due within the wait.' },
-    async handle(_, parameters, call) {
+    statuses: {
+      204: 'No job became due within the wait.',
+      409: 'LOST: this is a repeat, and the claim that it made has ended.',
+    },
+    async handle(kv, parameters, call) {
       const { lease: leaseMs, wait: waitMs, retries, backoff: backoffMs } = parameters;
-      if ('idempotency-key' in call.incoming.headers)
-        throw invalidArgument('idempotency-key', 'is not supported: each claim takes another job');
       // Counts the request among those that may wait. The signal ends the wait early.
       const signal = call.admitAsLong();
       // Concurrent claims share their reads of the queue. They use the client without this
       // request's trace, because a shared read must not appear in the trace of one claim.
       const keys = getQueueKeys(call.client.kv, parameters);
-      const job = await claimJob(keys, {
-        leaseMs,
-        waitMs,
-        retries,
-        backoffMs,
-        signal,
-        // Reserves memory for the response first, so that an overloaded gateway claims no job.
-        reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
-        release: () => call.releaseBytes(),
-      });
+      const take = () =>
+        claimJob(keys, {
+          leaseMs,
+          waitMs,
+          retries,
+          backoffMs,
+          signal,
+          // Reserves memory for the response first, so that an overloaded gateway claims no job.
+          reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
+          release: () => call.releaseBytes(),
+        });
+      const marker = markerOf(kv, parameters, call);
+      const job = await (marker?.acquire({
+        take,
+        handleOf: ({ receipt }) => formatReceipt(receipt),
+        giveBack: ({ receipt }) => new RemoteJob(keys, receipt).giveBack(),
+        async resume(text) {
+          const receipt = parseReceipt(text);
+          const claimed = receipt && (await new RemoteJob(keys, receipt).read());
+          if (claimed === undefined) throw staleReceiptError(parameters.name);
+          return claimed;
+        },
+      }) ?? take());
       if (job === undefined) {
         // The wait has ended because the token lost its rights.
         if (signal.reason instanceof HttpError) throw signal.reason;
@@ -135,13 +150,20 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     method: 'PUT',
     path: '/v1/jobs/{name}',
     summary: 'Restart the lease of a job, by default with the duration that the claim had.',
-    parameters: { ...RECEIPT_PARAMETERS, lease: v.optional(LEASE) },
+    parameters: {
+      ...RECEIPT_PARAMETERS,
+      lease: v.optional(LEASE),
+      'idempotency-key': IDEMPOTENCY_KEY,
+    },
     response: v.object({ leaseMs: JSON_INTEGER }),
     statuses: STALE_RECEIPT_STATUS,
-    async handle(kv, parameters) {
+    async handle(kv, parameters, call) {
       const { receipt, lease: leaseMs = receipt.leaseMs } = parameters;
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
-      if (await job.renew(leaseMs)) return { leaseMs };
+      const marker = markerOf(kv, parameters, call);
+      const state = await (marker?.transact((tx) => job.renewIn(tx, leaseMs)) ??
+        job.renew(leaseMs));
+      if (state !== undefined) return { leaseMs };
       throw staleReceiptError(parameters.name);
     },
   }),

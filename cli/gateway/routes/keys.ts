@@ -1,6 +1,6 @@
 // The routes that read, write and list keys.
 //
-// A conditional write with an Idempotency-Key commits together with a *marker*: a key that stores
+// A write with an Idempotency-Key commits together with a *marker*: a key that stores
 // the result for any repeat of the request.
 
 import * as v from 'valibot';
@@ -10,6 +10,7 @@ import { MAX_PAGE_BYTES } from '../../../src/core/limits.js';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
 import { hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Consistency, Entry, Kv, ScanOptions, Written } from '../../../src/index.js';
+import { checkPrefix } from '../../options/prefixes.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { entryView, formatIsoTime } from '../../output/entry-view.js';
 import { writtenView } from '../../output/written-view.js';
@@ -137,6 +138,7 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
     response: v.object({ entries: v.array(ENTRY), cursor: v.optional(v.string()) }),
     async handle(kv, parameters, call) {
       const { prefix, limit, cursor: after, reverse, consistency, start, keysOnly } = parameters;
+      checkPrefix('prefix', prefix);
       if (after?.length && !hasPrefix(after, prefix))
         throw invalidArgument('cursor', 'belongs to another prefix');
       const range = start?.length ? narrowRange(prefix, start, reverse) : { prefix };
@@ -195,19 +197,24 @@ async function write(
     'if-none-match': ifAbsent,
   } = parameters;
   const { writePhases } = call.context;
-  // `writePhases` keeps the key's plain writes from overlapping with its LINEARIZABLE writes.
-  if (!version && !ifAbsent)
+  const marker = markerOf(kv, parameters, call, value);
+  if (!version && !ifAbsent) {
+    if (marker) {
+      checkLevelWithMarker(consistency ?? viewOf(kv).profile.write.level);
+      return writeOnce(kv, marker, parameters, value);
+    }
+    // `writePhases` keeps the key's plain writes from overlapping with its LINEARIZABLE writes.
     return writePhases.run(kv, key, consistency, (kvInPhase) =>
       value
         ? kvInPhase.put(key, value, { consistency, ttlMs })
         : kvInPhase.delete(key, { consistency }),
     );
+  }
   if (version && ifAbsent)
     throw invalidArgument('if-match', 'cannot be combined with if-none-match');
   if (consistency !== undefined && consistency !== 'LINEARIZABLE')
     throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
-  const marker = markerOf(kv, parameters, call, value);
-  if (marker) return compareAndSetOnce(kv, marker, parameters, value);
+  if (marker) return writeOnce(kv, marker, parameters, value);
   const result = await writePhases.run(kv, key, 'LINEARIZABLE', (kvInPhase) =>
     kvInPhase.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value),
   );
@@ -215,14 +222,27 @@ async function write(
   return result;
 }
 
-/** A compare-and-set with an Idempotency-Key. It runs as a transaction, to include the marker. */
-async function compareAndSetOnce(
+/**
+ * Throws for a level whose promise a transaction does not keep. That reaches a majority of the
+ * replicas, which may be fewer than the level names, or in other zones.
+ */
+function checkLevelWithMarker(level: Consistency): void {
+  if (level === 'ONE' || level === 'QUORUM' || level === 'LINEARIZABLE') return;
+  throw invalidArgument(
+    'consistency',
+    `a write with an Idempotency-Key is LINEARIZABLE, which does not include ${level}; pass consistency=LINEARIZABLE, or omit the header`,
+  );
+}
+
+/** A write with an Idempotency-Key. It runs as a transaction, to include the marker. */
+async function writeOnce(
   kv: Kv<Uint8Array>,
   marker: Marker,
-  { key, ttl: ttlMs, 'if-match': required }: WriteParameters,
+  { key, ttl: ttlMs, 'if-match': required, 'if-none-match': ifAbsent }: WriteParameters,
   value: Uint8Array | undefined,
 ): Promise<Written> {
-  const transaction = kv.transaction().check(key, required ?? 'absent');
+  const transaction = kv.transaction();
+  if (required || ifAbsent) transaction.check(key, required ?? 'absent');
   if (value) transaction.put(key, value, { ttlMs });
   else transaction.delete(key);
   const { result, version } = await marker.commit(

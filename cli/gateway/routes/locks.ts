@@ -1,6 +1,9 @@
 // The routes for locks. They use the same keys as SDK clients do. `as` is the name under which a
 // holder appears to others, and `token` is the lock's fencing token. The HTTP client must renew its
 // lock itself.
+//
+// `validForMs` must be true for whichever copy of a request gets the response. So a repeated
+// acquisition or renewal never replays it, but renews the lock, or fails if that is lost.
 
 import * as v from 'valibot';
 import {
@@ -17,15 +20,17 @@ import { parseVersion } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
 import { formatIsoTime, writtenAt } from '../../output/entry-view.js';
 import { inNamespace } from '../../options/connection.js';
+import { markerOf } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
-import { duration, LOCK, NAME_PARAMETERS, parameter, TEXT } from '../schemas.js';
+import { duration, IDEMPOTENCY_KEY, LOCK, NAME_PARAMETERS, parameter, TEXT } from '../schemas.js';
 
 /** nginx's status for a request whose client has disconnected. Only the metrics see it. */
 const CLIENT_CLOSED_REQUEST = 499;
 const HOLDER_PARAMETERS = {
   ...NAME_PARAMETERS,
   token: parameter("the lock's fencing token", (text) => parseVersion(text) && text),
+  'idempotency-key': IDEMPOTENCY_KEY,
 };
 
 export const LOCK_ROUTES: readonly HttpRoute[] = [
@@ -63,22 +68,34 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
       ttl: v.optional(duration(MIN_LEASE_MS, MAX_LEASE_MS), '10s'),
       wait: v.optional(duration(0, MAX_TIMEOUT_MS), '0s'),
       as: v.optional(TEXT),
+      'idempotency-key': IDEMPOTENCY_KEY,
     },
     response: LOCK,
-    statuses: { 409: 'HELD: another client holds the lock.' },
-    async handle(kv, { name, namespace, ttl: ttlMs, wait: waitMs, as }, call) {
+    statuses: {
+      409: 'HELD: another client holds the lock. LOST: this is a repeat, and the lock that it took has ended.',
+    },
+    async handle(kv, parameters, call) {
+      const { name, namespace, ttl: ttlMs, wait: waitMs, as } = parameters;
+      const leases = getLeases(kv, namespace);
       // A wait has its own limit on requests in flight. The signal fires if the client disconnects,
       // the gateway shuts down, or the client loses its rights (with an HttpError as the reason).
       const signal = waitMs > 0 ? call.admitAsLong() : undefined;
-      try {
-        return await getLeases(kv, namespace).acquireRemote(name, { ttlMs, waitMs, as, signal });
-      } catch (error) {
-        if (signal?.aborted && call.outgoing.closed) {
-          call.status = CLIENT_CLOSED_REQUEST;
-          return undefined;
-        }
-        throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);
-      }
+      const take = () =>
+        leases.acquireRemote(name, { ttlMs, waitMs, as, signal }).catch((error: unknown) => {
+          if (signal?.aborted && call.outgoing.closed) {
+            call.status = CLIENT_CLOSED_REQUEST;
+            return undefined;
+          }
+          throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);
+        });
+      const marker = markerOf(kv, parameters, call);
+      if (marker === undefined) return take();
+      return marker.acquire({
+        take,
+        handleOf: ({ token }) => token,
+        giveBack: ({ token }) => leases.releaseRemote(name, token),
+        resume: (token) => renew(leases, name, token),
+      });
     },
   }),
   defineRoute({
@@ -90,12 +107,11 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
     parameters: HOLDER_PARAMETERS,
     response: LOCK,
     statuses: { 409: 'LOST: the token no longer holds the lock.' },
-    async handle(kv, { name, namespace, token }) {
-      const lock = await getLeases(kv, namespace).renewRemote(name, token);
-      if (lock !== undefined) return lock;
-      const advice =
-        'Stop the work that it protects. It was released, or it expired and was taken over.';
-      throw new HttpError('LOST', `this token does not hold the lock ${name}`, { advice });
+    async handle(kv, parameters, call) {
+      const { name, namespace, token } = parameters;
+      const leases = getLeases(kv, namespace);
+      await markerOf(kv, parameters, call)?.settle(token);
+      return renew(leases, name, token);
     },
   }),
   defineRoute({
@@ -106,14 +122,29 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
     summary: 'Release a lock. Has no effect if the token no longer holds it.',
     parameters: HOLDER_PARAMETERS,
     response: v.object({ released: v.boolean() }),
-    handle: async (kv, { name, namespace, token }) => ({
-      released: await getLeases(kv, namespace).releaseRemote(name, token),
-    }),
+    async handle(kv, parameters, call) {
+      const { name, namespace, token } = parameters;
+      const leases = getLeases(kv, namespace);
+      // The result is stored first, because a repeat cannot tell who has released the lock.
+      const held = await markerOf(kv, parameters, call)?.settle(
+        await leases.holdsRemote(name, token),
+      );
+      const released = await leases.releaseRemote(name, token);
+      return { released: held ?? released };
+    },
   }),
 ];
 
 function getLeases(kv: Kv<Uint8Array>, namespace: string | undefined): Leases {
   return new Leases(viewOf(inNamespace(kv, namespace)));
+}
+
+async function renew(leases: Leases, name: string, token: string) {
+  const lock = await leases.renewRemote(name, token);
+  if (lock !== undefined) return lock;
+  const advice =
+    'Stop the work that it protects. It was released, or it expired and was taken over. To acquire it again with an Idempotency-Key, use a new one.';
+  throw new HttpError('LOST', `this token does not hold the lock ${name}`, { advice });
 }
 
 function toAcquireError(error: unknown): unknown {

@@ -4,19 +4,22 @@ import { invalidArgument, messageOf } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Entry } from '../../../src/index.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
-import { rejectLargeNumbers } from '../../operations/transaction-json.js';
+import { findJsonLoss } from '../../operations/json-loss.js';
 import { HttpError } from '../problem.js';
 
 /** Parses the data of a job, or the events of a stream. */
 export function parseJsonBody(body: Buffer): unknown {
+  let text: string;
   let value: unknown;
   try {
-    value = JSON.parse(new TextDecoder('utf-8', { fatal: true }).decode(body));
+    text = new TextDecoder('utf-8', { fatal: true }).decode(body);
+    value = JSON.parse(text);
   } catch (error) {
     throw invalidArgument('body', `must be JSON: ${messageOf(error)}`);
   }
-  // Throws for a number that JavaScript may have rounded.
-  return rejectLargeNumbers('body', value);
+  const loss = findJsonLoss(text);
+  if (loss !== undefined) throw invalidArgument('body', loss);
+  return value;
 }
 
 /** The error for a failed condition on `key`. `found` is the key's current entry, if it has one. */

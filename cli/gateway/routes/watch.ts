@@ -5,6 +5,7 @@ import * as v from 'valibot';
 import { viewOf, Watch } from '../../../src/client/internal.js';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import type { Change } from '../../../src/index.js';
+import { checkPrefix } from '../../options/prefixes.js';
 import { changeView } from '../../output/entry-view.js';
 import type { HttpCall } from '../http-call.js';
 import { HttpError } from '../problem.js';
@@ -41,6 +42,7 @@ export const WATCH_ROUTE: HttpRoute = defineRoute({
   },
   response: EVENTS_TYPE,
   async handle(kv, { prefix, all, 'last-event-id': token }, call) {
+    checkPrefix('prefix', prefix);
     if (call.incoming.method === 'HEAD') return undefined;
     // Watches have their own limit on requests in flight. The signal fires if the client
     // disconnects, the gateway shuts down, or the client loses its rights (with an HttpError as the

@@ -49,6 +49,7 @@ describe('repeats that race through two gateways', () => {
     ['POST /v1/streams/any', { body: '[1]' }, () => kv.stream('any').length()],
     ['POST /v1/streams/first?expected=0', { body: '[1]' }, () => kv.stream('first').length()],
     ['POST /v1/transactions', { body: PURCHASE }, () => waitingJobs('purchases')],
+    ['PUT /v1/keys/any?ttl=1h', { body: '1' }, async () => Number(await kv.get('any'))],
     [
       'PUT /v1/keys/new?ttl=1h',
       { body: '1', headers: { 'if-none-match': '*' } },
@@ -104,12 +105,99 @@ test('a late repeat does not undo a later write, and the result has the stored v
   expect(await kv.get('late')).toBeUndefined();
 });
 
-test('a write without a condition ignores its Idempotency-Key, and stores no marker', async () => {
-  // A write with a marker is LINEARIZABLE and limited to less than 1 MiB. So this request, with
-  // 1 MiB at ALL, can succeed only as a plain write.
-  const body = 'v'.repeat(2 ** 20);
-  expect((await send(0, 'plain', 'PUT /v1/keys/plain?consistency=ALL', { body })).status).toBe(200);
-  expect(await kv.get('idempotency/anonymous/plain')).toBeUndefined();
+test.each(['PUT', 'DELETE'])(
+  'a repeated %s without a condition does not undo a later write',
+  async (method) => {
+    const line = `${method} /v1/keys/order?consistency=QUORUM`;
+    const first = await send(0, method, line);
+    await gateways[1].call('PUT /v1/keys/order?consistency=LINEARIZABLE', { body: 'later' });
+    expect(await send(1, method, line)).toMatchObject({
+      status: 200,
+      text: first.text,
+      headers: { 'idempotent-replayed': 'true' },
+    });
+    expect(await kv.get('order')).toBe('later');
+  },
+);
+
+test('every route that writes looks at its Idempotency-Key', async () => {
+  await send(0, 'used', 'POST /v1/counters/used');
+  const { etag = '' } = (await gateways[0].call('GET /v1/keys/used')).headers;
+  const values: Record<string, string> = {
+    token: etag.replaceAll('"', ''),
+    receipt: 'a.a.1.1000.0.0',
+  };
+  type Operation = {
+    parameters: { name: string; in: string; required: boolean }[];
+    requestBody?: object;
+  };
+  const { paths } = (await gateways[0].call('GET /openapi.json')).json;
+  const statuses: Record<string, number> = {};
+  for (const [path, operations] of Object.entries(
+    paths as Record<string, Record<string, Operation>>,
+  ))
+    for (const [method, { parameters, requestBody }] of Object.entries(operations)) {
+      if (method === 'get') continue;
+      const query = parameters
+        .filter((each) => each.required && each.in === 'query')
+        .map(({ name }) => `${name}=${values[name]}`);
+      const line = `${method.toUpperCase()} ${path.replace(/\{\w+\}/, 'reused')}?${query.join('&')}`;
+      const body = requestBody && '[{"op":"del","key":"reused"}]';
+      statuses[line] = (await send(0, 'used', line, { body })).status;
+    }
+  expect(Object.keys(statuses).length).toBeGreaterThanOrEqual(12);
+  expect(Object.entries(statuses).filter(([, status]) => status !== 422)).toEqual([]);
+});
+
+test('repeats get the same lock while it is held, and never take it again', async () => {
+  const acquire = (via: number) => send(via, 'acquire', 'POST /v1/locks/once?ttl=1h');
+  const { token } = (await acquire(0)).json;
+  expect(await acquire(1)).toMatchObject({
+    json: { token },
+    headers: { 'idempotent-replayed': 'true' },
+  });
+  const line = `/v1/locks/once?token=${token as string}`;
+  for (const via of [0, 1])
+    expect((await send(via, 'renew', `PUT ${line}`)).json).toMatchObject({ token });
+  const releases = await Promise.all(
+    [0, 1, 2, 3].map((via) => send(via, 'release', `DELETE ${line}`)),
+  );
+  for (const { json } of releases) expect(json).toEqual({ released: true });
+  for (const { json } of [await acquire(0), await send(0, 'renew', `PUT ${line}`)])
+    expect(json).toMatchObject({ status: 409, code: 'LOST' });
+  expect((await gateways[0].call('GET /v1/locks/once')).json).toEqual({ held: false });
+});
+
+test('a request for a lock that was held can be repeated', async () => {
+  const lock = await kv.lock('busy', { ttlMs: 3_600_000 });
+  expect((await send(0, 'busy', 'POST /v1/locks/busy')).json).toMatchObject({ code: 'HELD' });
+  await lock.release();
+  expect((await send(1, 'busy', 'POST /v1/locks/busy')).status).toBe(200);
+});
+
+test('claims that race get the same job, and the other jobs lose no attempt', async () => {
+  for (const data of [1, 2, 3, 4]) await kv.queue('claims').add(data);
+  const claim = (via: number) => send(via, 'claim', 'POST /v1/jobs/claims?lease=1h&wait=60s');
+  const [first, ...others] = await Promise.all([0, 1, 2, 3].map(claim));
+  for (const { text } of others) expect(text).toBe(first?.text);
+  for (let left = 3; left > 0; left--)
+    expect((await gateways[0].call('POST /v1/jobs/claims?wait=60s')).json).toMatchObject({
+      attempt: 1,
+    });
+  await gateways[0].call(`DELETE /v1/jobs/claims?receipt=${first?.json['receipt'] as string}`);
+  expect((await claim(0)).json).toMatchObject({ status: 409, code: 'LOST' });
+});
+
+test("a repeated extension of a job's lease does not undo a later one", async () => {
+  await kv.queue('extended').add(1);
+  const { receipt } = (await gateways[0].call('POST /v1/jobs/extended?wait=60s')).json;
+  const line = `PUT /v1/jobs/extended?receipt=${receipt as string}`;
+  await send(0, 'extend', `${line}&lease=1m`);
+  await send(0, 'extend-more', `${line}&lease=1h`);
+  const stored = await collect(kv.scan({ prefix: 'queue/extended/' }));
+  expect((await send(1, 'extend', `${line}&lease=1m`)).json).toEqual({ leaseMs: 60_000 });
+  expect(await collect(kv.scan({ prefix: 'queue/extended/' }))).toEqual(stored);
+  expect((await gateways[0].call(line.replace('PUT', 'DELETE'))).json).toEqual({ state: 'done' });
 });
 
 test.each([
@@ -190,7 +278,8 @@ const puts = (length: number, value = '') =>
 test.each([
   ['', 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
   ['k'.repeat(256), 'POST /v1/counters/bad', '', 'idempotency-key: must be 1 to 255'],
-  ['bad', 'POST /v1/jobs/bad', '', 'idempotency-key: is not supported'],
+  ['bad', 'PUT /v1/keys/bad?consistency=ALL', '', 'does not include ALL'],
+  ['bad', 'PUT /v1/keys/bad', 'v'.repeat(2 ** 20), 'including the key that stores'],
   // These transactions are at the limits of 32 keys and 1 MiB, and leave no room for the marker.
   ['bad', 'POST /v1/transactions', puts(32), 'including the key that stores the Idempotency-Key'],
   ['bad', 'POST /v1/transactions', puts(1, 'v'.repeat(2 ** 20)), 'including the key that stores'],

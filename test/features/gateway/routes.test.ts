@@ -406,11 +406,11 @@ describe('an error', () => {
     ['PUT /v1/jobs/bad?receipt=None', 'receipt: must be the receipt of a claim'],
     ['POST /v1/queues/bad?keepId=1h', 'keepId: requires id', { body: '1' }],
     ['POST /v1/streams/bad', 'body: must be a JSON array', { body: '{}' }],
-    ['POST /v1/streams/bad', 'nested too deeply', { body: '['.repeat(9e4) + ']'.repeat(9e4) }],
+    ['POST /v1/streams/bad', 'cannot encode it', { body: '['.repeat(9e4) + ']'.repeat(9e4) }],
     ['POST /v1/transactions', 'data: is required', { body: '[{"op":"add","queue":"bad"}]' }],
     [
       'POST /v1/transactions',
-      'the number at "0"',
+      'the number 9007199254740993 is beyond',
       { body: '[{"op":"append","stream":"bad","events":[9007199254740993]}]' },
     ],
     [
@@ -421,7 +421,36 @@ describe('an error', () => {
     ['POST /v1/locks/%FF', 'name: must be UTF-8'],
     ['DELETE /v1/locks/bad', 'token: is required'],
     ['POST /v1/queues/bad', 'body: must be JSON', { body: 'to=ada' }],
-    ['POST /v1/queues/bad', 'the number at "id"', { body: '{"id":9007199254740993}' }],
+    [
+      'POST /v1/queues/bad',
+      'the number 9007199254740993 is beyond',
+      { body: '{"id":9007199254740993}' },
+    ],
+    ['POST /v1/queues/bad', 'would be rounded', { body: '0.12345678901234567890' }],
+    ['POST /v1/streams/bad', 'the field "a" twice', { body: '[{"a":1,"a":2}]' }],
+    [
+      'POST /v1/transactions',
+      'the field "key" twice',
+      { body: '[{"op":"put","key":"bad","key":"bad2","value":""}]' },
+    ],
+    [
+      'PUT /v1/keys/bad',
+      'if-unmodified-since: is not supported',
+      { headers: { 'if-unmodified-since': 'Thu, 01 Jan 2026 00:00:00 GMT' } },
+    ],
+    [
+      'PUT /v1/keys/bad',
+      'quorate-expires-at: is not supported',
+      { headers: { 'quorate-expires-at': '2099-01-01T00:00:00Z' } },
+    ],
+    [
+      'PUT /v1/keys/bad',
+      'idempotency-key: must be given only once',
+      { headers: { 'idempotency-key': ['a', 'b'] } },
+    ],
+    ['GET /v1/keys?prefix=%FFquorate/', 'prefix: is reserved'],
+    ['GET /v1/watch?prefix=%FFquorate/', 'prefix: is reserved'],
+    ['GET /v1/streams/bad?from=1&cursor=a', 'cursor: '],
     [
       'POST /v1/transactions',
       'body.0.tll: ',

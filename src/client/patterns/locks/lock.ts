@@ -8,7 +8,7 @@ import type { Kv } from '../../api/types/kv.js';
 import type { View } from '../../keys/view.js';
 import { forLease } from '../renewals.js';
 import { HeldLock, HeldLeadership } from './held-lease.js';
-import { type LeaseRecord, leaseCodec } from './lease-record.js';
+import { fencingTokenOf, type LeaseRecord, leaseCodec } from './lease-record.js';
 import { HOLD_TTL_FRACTION, type LeaseConfig } from './lease.js';
 import {
   readLockHolder,
@@ -101,6 +101,13 @@ export class Leases {
 
   releaseRemote(name: string, token: string): Promise<boolean> {
     return releaseRemoteLock(forLease(this.#kv), buildLeaseConfig('lock', name, {}).key, token);
+  }
+
+  /** Whether a release with this token would find the lock, which may have expired. */
+  async holdsRemote(name: string, token: string): Promise<boolean> {
+    const { key } = buildLeaseConfig('lock', name, {});
+    const entry = await forLease(this.#kv).getEntry(key, { consistency: 'LINEARIZABLE' });
+    return entry !== undefined && fencingTokenOf(entry) === token;
   }
 
   findHolder(name: string): Promise<LockHolder | undefined> {

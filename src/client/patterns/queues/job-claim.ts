@@ -95,6 +95,10 @@ export class JobClaim<T> {
     return (await this.#replace((held) => this.toRequeued(held, attempts, delayMs))) !== undefined;
   }
 
+  toRenewed(held: JobRecord<T>, leaseMs: number): JobRecord<T> {
+    return { ...held, dueAtMs: this.#wallTimeAfter(leaseMs) };
+  }
+
   toRequeued({ data, keepIdMs }: JobRecord<T>, attempts: number, delayMs: number): JobRecord<T> {
     return { data, dueAtMs: this.#wallTimeAfter(delayMs), attempts, keepIdMs };
   }
@@ -123,7 +127,7 @@ export class JobClaim<T> {
   }
 
   #renew(leaseMs: number, options?: TransactionOptions): Promise<JobRecord<T> | undefined> {
-    return this.#replace((held) => ({ ...held, dueAtMs: this.#wallTimeAfter(leaseMs) }), options);
+    return this.#replace((held) => this.toRenewed(held, leaseMs), options);
   }
 
   /**

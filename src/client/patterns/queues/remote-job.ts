@@ -81,6 +81,29 @@ export class RemoteJob<T> {
     return (await this.#claim.renew(leaseMs)) ? 'running' : undefined;
   }
 
+  /** Like {@link renew}, as part of a transaction. */
+  async renewIn<V>(tx: TransactionContext<V>, leaseMs: number): Promise<'running' | undefined> {
+    const jobs = tx.in(this.keys.jobs);
+    const job = await jobs.get(this.receipt.key);
+    if (!this.#claim.holds(job)) return undefined;
+    jobs.put(this.receipt.key, this.#claim.toRenewed(job, leaseMs));
+    return 'running';
+  }
+
+  /** Undoes the claim, so that the job loses no attempt. */
+  async giveBack(): Promise<'waiting' | undefined> {
+    const isRequeued = await this.#claim.requeue(this.receipt.attempt - 1, /* delayMs */ 0);
+    return isRequeued ? 'waiting' : undefined;
+  }
+
+  /** Returns the job as its claim did, instead of its state. */
+  async read(): Promise<{ id: string; data: T; receipt: JobReceipt } | undefined> {
+    const { receipt } = this;
+    const job = await this.keys.jobs.get(receipt.key, { consistency: 'LINEARIZABLE' });
+    if (!this.#claim.holds(job)) return undefined;
+    return { id: parseCustomId(this.#name) ?? this.#name, data: job.data, receipt };
+  }
+
   /** Completes the job or, given an `error`, fails the attempt. */
   async finish(error?: string): Promise<FinalState | undefined> {
     const { attempt, leaseMs, retries, backoffMs } = this.receipt;
