@@ -298,16 +298,17 @@ export class ScanOperation extends InFlightRequest {
     return page;
   }
 
-  /**
-   * Builds the result from a page on which all replicas agree, omitting deleted, expired and
-   * reserved keys.
-   */
+  /** Whether the result includes a key. It omits reserved, expired and, by default, deleted keys. */
+  #isListed(key: Uint8Array, record: Uint8Array, nowMs: number): boolean {
+    if (isReserved(key)) return false;
+    return isTombstone(record) ? this.request.withTombstones === true : !isExpired(record, nowMs);
+  }
+
+  /** Builds the result from a page on which all replicas agree. */
   #buildFromConfirmedPage({ entries, scannedTo }: ReplicaPage): FoundEntries {
     const nowMs = this.context.clock.wallMs();
-    const alive = entries.filter(
-      ({ key, record }) => !isDeletedOrExpired(record, nowMs) && !isReserved(key),
-    );
-    return { entries: alive, scannedTo };
+    const listed = entries.filter(({ key, record }) => this.#isListed(key, record, nowMs));
+    return { entries: listed, scannedTo };
   }
 
   /** Builds the result from merged pages. Keys that need it are read again, in batches. */
@@ -324,7 +325,7 @@ export class ScanOperation extends InFlightRequest {
       const records = await this.#resolveRecords(batch, nowMs);
       for (const [i, { key }] of batch.entries()) {
         const record = records[i];
-        if (record !== undefined && !isDeletedOrExpired(record, nowMs) && !isReserved(key)) {
+        if (record !== undefined && this.#isListed(key, record, nowMs)) {
           const returnedRecord = this.request.keysOnly
             ? copyBytes(extendedHeaderOf(record))
             : record;
@@ -377,7 +378,7 @@ export class ScanOperation extends InFlightRequest {
     if (newest === undefined || corrupt) return true;
     if ((!agreed || carriesMissedIntent(newest)) && this.request.salvage !== true) return true;
     // Only an extended header arrived, but the caller needs the value.
-    return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
+    return !isFullRecord && !this.request.keysOnly && this.#isListed(key, newest, nowMs);
   }
 
   /**
@@ -445,11 +446,6 @@ function buildAttemptsError(failures: readonly PartFailure[]): KvError {
   const isShed = failures.some(({ failure }) => failure.code === 'OVERLOADED');
   const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
   return new KvError(code, `two attempts failed: ${describeFailures(failures)}`);
-}
-
-/** Whether a record, or its header, is a tombstone or has expired. */
-function isDeletedOrExpired(record: Uint8Array, nowMs: number): boolean {
-  return isTombstone(record) || isExpired(record, nowMs);
 }
 
 /** A page from an earlier attempt, which is reused if the next cover has the same part. */

@@ -350,6 +350,8 @@ export interface NodeScan extends RangeCall {
    * undecided stage. The scan then needs no writable disk. Nodes before 0.10.0 ignore this.
    */
   readonly salvage?: boolean;
+  /** Asks the node to also send the tombstones of deleted keys. Release 0.11.0 ignores this. */
+  readonly withTombstones?: boolean;
 }
 
 /** Creates, reads or releases a snapshot of the whole cluster, for a backup. */

@@ -105,6 +105,7 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   // A `salvage` scan repairs no replica, and so needs no writable disk. A `countOnly` scan counts
   // the keys instead of listing them all.
   if (request.salvage) return { ...scan, salvage: true };
+  if (request.withTombstones) return { ...scan, withTombstones: true };
   return request.countOnly ? { ...scan, countOnly: true } : scan;
 }
 

@@ -8,7 +8,7 @@ import { listOptions, RANGE, REQUEST, checkOptions } from '../../api/unknown-opt
 import type { View } from '../view.js';
 import { ItemIterator } from './item-iterator.js';
 import { buildScanRange } from './scan-bounds.js';
-import { type ScanMode, type ScannedPage, scanPages } from './scan.js';
+import { type ScanMode, type ScannedPage, type ScannedRecord, scanPages } from './scan.js';
 
 const SCAN_OPTIONS = listOptions<ScanOptions>()([
   ...RANGE,
@@ -26,18 +26,24 @@ export function scanEntries<V>(
   options: ScanOptions,
   mode?: ScanMode,
 ): AsyncIterable<Entry<V | undefined>> {
-  return new ItemIterator(scanView(view, copyOptions(options), mode), ({ key, record, fields }) => {
-    const unprefixedKey = stripPrefix(view.prefix, key);
-    // A keys-only scan has no decoded fields.
-    if (fields === undefined) return buildKeyOnlyEntry(unprefixedKey, record);
-    try {
-      return buildEntry(unprefixedKey, decodeValue(view.codec, fields.value, key), fields);
-    } catch (error) {
-      // Throwing here would make all later keys unreachable. So reading this entry's `value` throws
-      // instead.
-      return setUndecodable(buildEntry(unprefixedKey, undefined, fields), error);
-    }
-  });
+  const pages = scanView(view, copyOptions(options), mode);
+  return new ItemIterator(pages, (scanned) => toScannedEntry(view, scanned));
+}
+
+export function toScannedEntry<V>(
+  view: View<V>,
+  { key, record, fields }: ScannedRecord,
+): Entry<V | undefined> {
+  const unprefixedKey = stripPrefix(view.prefix, key);
+  // A keys-only scan has no decoded fields.
+  if (fields === undefined) return buildKeyOnlyEntry(unprefixedKey, record);
+  try {
+    return buildEntry(unprefixedKey, decodeValue(view.codec, fields.value, key), fields);
+  } catch (error) {
+    // Throwing here would make all later keys unreachable. So reading this entry's `value` throws
+    // instead.
+    return setUndecodable(buildEntry(unprefixedKey, undefined, fields), error);
+  }
 }
 
 /**

@@ -49,8 +49,9 @@ export interface ScanRange {
  * - `entries`: an ordinary scan.
  * - `count`: nodes count most keys instead of sending them.
  * - `salvage`: nodes repair no records, so the scan works without a writable disk.
+ * - `tombstones`: nodes also send the tombstones of recently deleted keys.
  */
-export type ScanMode = 'entries' | 'count' | 'salvage';
+export type ScanMode = 'entries' | 'count' | 'salvage' | 'tombstones';
 
 export interface ScannedRecord {
   readonly key: Uint8Array;
@@ -210,6 +211,7 @@ async function fetchPage(
       keysOnly,
       countOnly: mode === 'count',
       salvage: mode === 'salvage',
+      withTombstones: mode === 'tombstones',
       limit,
       token,
       level,

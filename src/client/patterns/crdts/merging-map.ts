@@ -1,10 +1,10 @@
-import { compareVersions } from '../../../core/records/version.js';
 import { encodeText } from '../../api/codecs/codec.js';
 import { json } from '../../api/codecs/json.js';
 import { toPartialFailure } from '../../api/failures.js';
 import type { Entry } from '../../api/types/options.js';
 import { cloneJson } from '../../api/entry.js';
 import type { PatternContext } from '../pattern-context.js';
+import { readFields } from './read-fields.js';
 import type { MergingMap, MergingSet } from '../../api/types/crdts.js';
 
 /**
@@ -13,15 +13,11 @@ import type { MergingMap, MergingSet } from '../../api/types/crdts.js';
  * A key is written only once, so writes never conflict. Ordinary replica repair performs the merge:
  * it keeps the keys of both sides, except those that either side has deleted.
  */
-export function createMergingMap<T>({ kv: keys, connection }: PatternContext): MergingMap<T> {
-  const kv = keys.withCodec(json<T>());
-  /** Scans the entries under `prefix`, and returns them in ascending version order. */
-  const observe = async (prefix?: string): Promise<Entry<T>[]> => {
-    const entries: Entry<T>[] = [];
-    for await (const entry of kv.scan({ prefix })) entries.push(entry);
-    return entries.sort((a, b) => compareVersions(a.version, b.version));
-  };
-  const remove = (observed: readonly Entry<T>[]) =>
+export function createMergingMap<T>(context: PatternContext): MergingMap<T> {
+  const kv = context.kv.withCodec(json<T>());
+  const { connection } = context;
+  const observe = (prefix?: string): Promise<Entry<T>[]> => readFields(kv, prefix);
+  const remove = (observed: readonly Entry<unknown>[]) =>
     Promise.all(observed.map(({ key }) => kv.delete(key))).catch((error: unknown) => {
       throw toPartialFailure(error, 'Earlier values may still be there. Make the same call again.');
     });
@@ -30,8 +26,11 @@ export function createMergingMap<T>({ kv: keys, connection }: PatternContext): M
   return {
     async set(field, input) {
       const value = cloneJson(input);
-      const observed = await observe(buildFieldPrefix(field));
-      // The put comes first, so that a failure before the removal leaves the field with a value.
+      // A value that this scan misses is concurrent, and stays.
+      const observed: Entry<undefined>[] = [];
+      for await (const entry of kv.scan({ prefix: buildFieldPrefix(field), keysOnly: true }))
+        observed.push(entry);
+      // The put comes first, so that the field has a value throughout.
       await kv.put(buildFieldPrefix(field) + connection.randomId(), value);
       await remove(observed);
     },
