@@ -113,7 +113,10 @@ async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Ro
   }
   // The lease is judged by the cluster's time, which is the local time plus the offset.
   const status = buildSagaStatus(log, lease, Date.now() + kv.cluster().clockOffsetMs);
-  const { state, input = null, done, results, failed, failures, error } = status;
+  const { state, input = null, done, failed, failures, error } = status;
+  const completed = log.done.filter(({ name }) => done.includes(name));
+  const results = Object.fromEntries(completed.map(({ name, result }) => [name, result]));
+  const omitted = completed.flatMap((step) => (step.omitted === undefined ? [] : [step.name]));
   const startedAt = formatIsoTime(status.startedAtMs);
   // `failed` is the step that failed permanently and began the rollback. `failures` and `error`
   // describe the failed attempts of the action that is currently being retried.
@@ -125,6 +128,6 @@ async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Ro
   return {
     view: { saga, id, state, startedAt, done, failed, failures, error },
     problem: problems.filter(Boolean).join('; '),
-    details: { input, results },
+    details: { input, results, ...(omitted.length > 0 && { omitted }) },
   };
 }

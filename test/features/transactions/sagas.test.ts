@@ -5,7 +5,14 @@
 // expired. A run makes one commit to create its record, and one for each step.
 
 import { describe, expect, test, vi } from 'vitest';
-import { json, SagaAbort, type Kv, type SagaContext, type SagaStep } from '../../../src/index.js';
+import {
+  json,
+  SagaAbort,
+  type Kv,
+  type SagaContext,
+  type SagaStatus,
+  type SagaStep,
+} from '../../../src/index.js';
 import { ClusterIdentity } from '../../../src/replica/membership/cluster-identity.js';
 import { hotel, type Partner } from '../../../src/client/examples/recipes/hotel.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
@@ -265,16 +272,61 @@ describe('a saga', () => {
     }),
   );
 
-  test(
-    'counts a step as done even if its result cannot be stored as JSON',
+  const circular = { request: {} };
+  circular.request = { circular };
+
+  test.each([
+    ['is too large', 'x'.repeat(40_000), 'it has 40013 bytes'],
+    ['is circular', circular, 'circular'],
+    ['would lose data', { seats: new Set([7]) }, 'is a Set'],
+  ])('completes a step whose result %s, but fails whoever reads it', (_, result, reason) =>
     onCluster(async (kv) => {
-      const response = { request: {} };
-      response.request = { response };
-      const [run, onError] = [vi.fn(() => response), vi.fn()];
-      const end = await kv.saga('s', [{ name: 'pay', run }], { onError }).run('1', 0);
-      expect([end, run.mock.calls.length]).toEqual([{ state: 'done', results: {} }, 1]);
-      expect(String(onError.mock.calls[0])).toContain('the result of step "pay" was omitted');
-    }),
+      const [run, undo, onError] = [vi.fn(() => result), vi.fn(), vi.fn()];
+      const pay = { name: 'pay', run, undo };
+      const omission = new RegExp(`"pay" has completed, but its result was omitted: .*${reason}`);
+      const saga = kv.saga('s', [pay, { name: 'count', run: () => 7 }], { onError });
+      const end = await saga.run('1', 0);
+      expect([end.state, run.mock.calls.length]).toEqual(['done', 1]);
+      expect(String(onError.mock.calls[0])).toMatch(omission);
+      for (const { results } of [end as SagaStatus<0>, (await saga.status('1')) as SagaStatus<0>]) {
+        expect(results['count']).toBe(7);
+        expect(() => results['pay']).toThrow(omission);
+        expect(() => ({ ...results })).toThrow(omission);
+      }
+      const ship: SagaStep<unknown, string> = {
+        name: 'ship',
+        run: ({ results }) => results['pay'],
+      };
+      const failed = await kv.saga('t', [pay, ship], { onError, retries: 0 }).run('1', 0);
+      expect(failed).toEqual({
+        state: 'undone',
+        step: 'ship',
+        error: expect.stringMatching(omission),
+      });
+      expect(undo).toHaveBeenCalledOnce();
+    })(),
+  );
+
+  test.each(['pay', 'ship'])('does not perform the step %s again under a new name', (renamed) =>
+    onCluster(async (kv) => {
+      const ids: string[] = [];
+      const crash = new AbortController();
+      const run = ({ id }: { id: string }): void => {
+        if (ids.push(id) === 2) crash.abort();
+      };
+      const define = (...names: string[]) =>
+        kv.saga(
+          's',
+          names.map((name) => ({ name, run })),
+        );
+      const interrupted = define('pay', 'ship').run('1', 0, { signal: crash.signal });
+      await expect(interrupted).rejects.toMatchObject({ code: 'CANCELLED' });
+      const names = ['pay', 'ship'].map((name) => (name === renamed ? 'new' : name));
+      await expect(define(...names).run('1', 0)).rejects.toThrow(`reached the step "${renamed}"`);
+      // With the old names, and an added step, the run goes on.
+      expect(await define('pay', 'ship', 'mail').run('1', 0)).toMatchObject({ state: 'done' });
+      expect(ids).toEqual(['s/1/pay', 's/1/ship', 's/1/ship', 's/1/mail']);
+    })(),
   );
 
   test(

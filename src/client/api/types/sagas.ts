@@ -40,7 +40,10 @@ export interface SagaContext<I, V> {
   /** True when undoing the step that failed. That step's `tx` changes were never applied. */
   readonly failed: boolean;
   readonly tx: SagaChanges<V>;
-  /** The return values of the completed steps, by step name. */
+  /**
+   * The return values of the completed steps, by step name. Reading one that could not be stored
+   * throws INVALID_ARGUMENT.
+   */
   readonly results: Readonly<Record<string, unknown>>;
   /**
    * Aborted when this process stops owning the run. After that, the step does not count as
@@ -51,7 +54,7 @@ export interface SagaContext<I, V> {
 
 export interface SagaStep<I, V> {
   readonly name: string;
-  /** Performs the step, at least once. The return value is stored as JSON. */
+  /** Performs the step, at least once. The return value is stored as JSON, up to 32 KiB. */
   run(context: SagaContext<I, V>): unknown;
   /** Compensates for the step after a later step fails permanently. Retried until it succeeds. */
   undo?(context: SagaContext<I, V>): unknown;

@@ -8,6 +8,13 @@ import type { Entry } from '../../api/types/options.js';
 import { encodeValue } from '../../api/entry.js';
 import type { SagaResult, SagaStatus } from '../../api/types/sagas.js';
 
+export interface DoneStep {
+  readonly name: string;
+  readonly result?: unknown;
+  /** Why the result could not be stored. */
+  readonly omitted?: string;
+}
+
 /** The record `saga/NAME/run/ID`. */
 export interface RunLog {
   readonly input: unknown;
@@ -18,7 +25,9 @@ export interface RunLog {
    * The completed steps that have not been undone, in order. The failed step comes last if it must
    * be undone too.
    */
-  readonly done: readonly { readonly name: string; readonly result?: unknown }[];
+  readonly done: readonly DoneStep[];
+  /** The step that runs next, and may have begun. Logs of release 0.11.0 or older lack it. */
+  readonly nextStep?: string | undefined;
   /** Set once a step has failed permanently. From then on, the run is being undone. */
   readonly failed?: { readonly step: string; readonly error: string };
   /** How many times the current step or undo has failed. `error` is its last error message. */
@@ -105,11 +114,25 @@ export function buildSagaStatus<I>(
   return { state, input: input as I, startedAtMs, done, results, failed, failures, error };
 }
 
-/** Returns the results of the completed steps, by step name. */
+/** Returns the results of the completed steps, by step name. Reading an omitted one throws. */
 export function collectStepResults({ done, failed }: RunLog): Record<string, unknown> {
-  return Object.fromEntries(
-    done.filter(({ name }) => name !== failed?.step).map(({ name, result }) => [name, result]),
-  );
+  const steps = done.filter(({ name }) => name !== failed?.step);
+  const results = Object.fromEntries(steps.map(({ name, result }) => [name, result]));
+  for (const { name, omitted } of steps) {
+    if (omitted === undefined) continue;
+    const get = (): never => {
+      throw createOmittedResultError(name, omitted);
+    };
+    Object.defineProperty(results, name, { get });
+  }
+  return results;
+}
+
+export function createOmittedResultError(step: string, reason: string): KvError {
+  const message = `The step "${step}" has completed, but its result was omitted: ${reason}`;
+  const advice =
+    'Return JSON of at most 32 KiB from the step, or nothing. Store larger data with tx.put.';
+  return new KvError('INVALID_ARGUMENT', message, { advice });
 }
 
 /** Builds the result of a finished run. */

@@ -3,7 +3,7 @@
 // a lease that names the process working on it. A step's writes and the new log commit together.
 
 import { toLatin1 } from '../../../core/bytes.js';
-import { invalidArgument, KvError } from '../../../core/errors.js';
+import { invalidArgument, KvError, messageOf } from '../../../core/errors.js';
 import {
   MAX_TRANSACTION_KEYS,
   type TransactionItem,
@@ -38,9 +38,11 @@ import {
   parseRunLease,
   parseRunLog,
   collectStepResults,
+  createOmittedResultError,
   UNREADABLE_RUN_LEASE,
   encodeRunRecord,
   UnreadableRunError,
+  type DoneStep,
   type RunLog,
 } from './run-log.js';
 import { SagaAbort, type SagaStep } from '../../api/types/sagas.js';
@@ -123,7 +125,8 @@ export class SagaRun<I, V> {
   /** Creates the run, held by this process, unless it exists. */
   async begin(input: I, signal: AbortSignal): Promise<void> {
     const startedAtMs = Math.floor(this.saga.connection.wallMs());
-    const log: RunLog = { input, startedAtMs, revision: 0, done: [], failures: 0, isOver: false };
+    const progress = { revision: 0, done: [], nextStep: this.saga.steps[0]?.name, failures: 0 };
+    const log: RunLog = { input, startedAtMs, ...progress, isOver: false };
     const writes: ItemWrite[] = [
       { kind: 'put', value: encodeRunRecord(log) },
       { kind: 'put', value: this.#lease },
@@ -248,8 +251,9 @@ export class SagaRun<I, V> {
     const { view, steps, retries, report } = this.saga;
     const { done, failed } = log;
     const isUndoing = Boolean(failed);
+    if (!isUndoing) this.#checkStepNames(log);
     const { name } = (isUndoing ? done.at(-1) : this.#nextStep(log)) ?? {};
-    // The saga's definition may have fewer steps than when the run started.
+    // A log without `nextStep` may be from a definition with more steps.
     if (name === undefined) return this.#commit(log, {}, ownership, permit);
     const tx = new StepChanges(view);
     const { signal } = ownership;
@@ -293,6 +297,21 @@ export class SagaRun<I, V> {
     }
   }
 
+  /**
+   * Throws if the run has completed or begun a step that this definition lacks. If that step was
+   * renamed, continuing would perform it again, with another idempotency key.
+   */
+  #checkStepNames({ done, nextStep }: RunLog): void {
+    const { steps, name: saga } = this.saga;
+    const names = [...done.map(({ name }) => name), ...(nextStep === undefined ? [] : [nextStep])];
+    const unknown = names.find((name) => steps.every((step) => step.name !== name));
+    if (unknown === undefined) return;
+    throw invalidArgument(
+      'steps',
+      `the run "${this.id}" has reached the step "${unknown}", which the saga "${saga}" lacks in this process. Until such runs have finished, give a renamed step its old name, and keep a removed one as a step that does nothing`,
+    );
+  }
+
   #warnOfStep(step: string, isUndoing: boolean, thrown: unknown): void {
     // A step that aborts its run has not failed by mistake, and the run's result names the reason.
     if (!isUndoing && thrown instanceof SagaAbort) return;
@@ -305,15 +324,15 @@ export class SagaRun<I, V> {
    * Builds the log entry of a completed step. A result that cannot be stored is omitted. The step
    * has already taken effect, and treating it as failed would mean that it is never undone.
    */
-  #buildDoneEntry(name: string, result: unknown): RunLog['done'][number] {
+  #buildDoneEntry(name: string, result: unknown): DoneStep {
     try {
       const { length } = encodeJson({ result });
       if (length <= MAX_RESULT_BYTES) return { name, result };
-      throw new RangeError(`${length} bytes`);
+      throw new RangeError(`it has ${length} bytes`);
     } catch (cause) {
-      const message = `the result of step "${name}" was omitted: it must be JSON of at most 32 KiB`;
-      this.saga.report(new Error(message, { cause }));
-      return { name };
+      const omitted = messageOf(cause).slice(0, MAX_ERROR_CHARACTERS);
+      this.saga.report(createOmittedResultError(name, omitted));
+      return { name, omitted };
     }
   }
 
@@ -335,7 +354,8 @@ export class SagaRun<I, V> {
   ): Promise<RunLog> {
     const { view, connection, keepMs, report } = this.saga;
     const next = { ...log, revision: log.revision + 1, failures: 0, error: undefined, ...change };
-    next.isOver = next.failed ? next.done.length === 0 : this.#nextStep(next) === undefined;
+    next.nextStep = next.failed ? undefined : this.#nextStep(next)?.name;
+    next.isOver = next.failed ? next.done.length === 0 : next.nextStep === undefined;
     const value = encodeRunRecord(next);
     const { keys, inserts } = tx.close();
     // The lease is checked by value, without reading it first, because each renewal changes its
