@@ -77,7 +77,7 @@ async function readStream(settings: Settings, name: string, flags: ReadFlags): P
   const { from, reverse, limit } = flags;
   await withNamespace(settings, flags, async (kv) => {
     const stream = kv.stream(name);
-    const events = stream.read({ from, reverse, limit });
+    const events = withoutCursors(stream.read({ from, reverse, limit }));
     if ((await printEach(settings.output, EVENT_COLUMNS, events)) > 0) return;
     const length = await stream.length();
     if (length === 0)
@@ -85,4 +85,11 @@ async function readStream(settings: Settings, name: string, flags: ReadFlags): P
     else if (from !== undefined) note(`No events found. The length of the stream is ${length}.`);
     else note(`No events found. The stream is trimmed up to its length, ${length}.`);
   });
+}
+
+/** No option of kvctl takes a cursor. */
+async function* withoutCursors(
+  events: AsyncIterable<StreamEvent<unknown>>,
+): AsyncIterable<StreamEvent<unknown>> {
+  for await (const { position, event } of events) yield { position, event };
 }

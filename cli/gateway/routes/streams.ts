@@ -85,15 +85,18 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
       const stream = inNamespace(kv, namespace).stream(name);
       const events: StreamEvent<unknown>[] = [];
       let bytes = 0;
+      // An empty page returns the request's own cursor, or a polling client would start over.
+      let last = cursor;
       try {
         // One extra event shows whether there is another page.
         for await (const next of stream.read({ from, cursor, reverse, limit: limit + 1 })) {
           bytes += Buffer.byteLength(JSON.stringify(next.event));
           if (events.length === limit || (events.length > 0 && bytes > MAX_PAGE_BYTES))
-            return { events, next: next.position, cursor: events.at(-1)?.cursor };
+            return { events, next: next.position, cursor: last };
           // Throws if the gateway is buffering too many bytes.
           call.reserve(bytes);
-          events.push(next);
+          events.push({ position: next.position, event: next.event });
+          last = next.cursor;
         }
       } catch (error) {
         if (error instanceof StreamReplacedError && cursor !== undefined)
@@ -101,8 +104,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
         if (!(error instanceof StreamTrimmedError)) throw error;
         throw new HttpError('TRIMMED', error.message, { oldest: error.oldest });
       }
-      // An empty page returns the request's own cursor, or a polling client would start over.
-      return { events, cursor: events.at(-1)?.cursor ?? cursor };
+      return { events, cursor: last };
     },
   }),
 ];

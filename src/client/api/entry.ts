@@ -72,14 +72,15 @@ export function buildEntry<V>(
 }
 
 /**
- * Makes reading `value` throw `error`. An existing property stays enumerable, so a spread or
- * `JSON.stringify` of a scanned entry throws too, and an export cannot silently lack the value.
+ * Makes reading `value` throw `error`. A spread or `JSON.stringify` then throws too, so that a copy
+ * cannot silently lack the value.
  */
 export function setUndecodable<T extends { readonly value?: unknown }>(
   entry: T,
   error: unknown,
 ): T {
   return Object.defineProperty(entry, 'value', {
+    enumerable: true,
     get() {
       throw error;
     },

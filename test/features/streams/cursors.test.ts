@@ -114,3 +114,13 @@ test('a cursor that is malformed, or comes with a position, is refused', () =>
     for (const options of [...wrong, { cursor, reverse: true, before: 1 }])
       await expect(all(kv.stream('s').read(options))).rejects.toMatchObject({ field: 'cursor' });
   }));
+
+test('copies of an event keep its cursor, so a read continues after them', () =>
+  withThreeNodes(async (kv) => {
+    const stream = kv.stream('s');
+    await appendCommits(stream, 2);
+    const [first] = await all(stream.read({ limit: 1 }));
+    const asJson = JSON.parse(JSON.stringify(first)) as typeof first;
+    for (const copy of [{ ...first }, structuredClone(first), asJson])
+      expect(await all(stream.read({ cursor: copy?.cursor }))).toMatchObject([{ position: 1 }]);
+  }));

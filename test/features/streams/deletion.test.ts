@@ -229,7 +229,7 @@ describe('stream.delete', () => {
     withThreeNodes(async (kv, sim) => {
       const stream = kv.stream('s');
       await Promise.all([stream.append(['old']), stream.delete(), stream.append(['new'])]);
-      expect(await all(stream.read())).toEqual([{ position: 0, event: 'new' }]);
+      expect(await all(stream.read())).toMatchObject([{ position: 0, event: 'new' }]);
       const consumer = stream.consume('c', { handle: () => stream.delete() });
       await waitForLag(sim, consumer);
       await consumer.stop();

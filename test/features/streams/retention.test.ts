@@ -54,7 +54,7 @@ test('after random appends and trims, a stream reads like an array without its f
           const events = positions
             .slice(0, limit)
             .map((position) => ({ position, event: position }));
-          expect(await reading).toEqual(events);
+          expect(await reading).toMatchObject(events);
         }
       },
     );
@@ -157,7 +157,7 @@ describe('a trim', () => {
       for (const event of [3, 4]) {
         await stream.trim({ keepLast: 0 });
         await stream.append([event]);
-        expect((await quick?.next())?.value).toEqual({ position: event, event });
+        expect((await quick?.next())?.value).toMatchObject({ position: event, event });
       }
       await expect(slow?.next()).rejects.toMatchObject({ ...trimmedTo(4), position: 3 });
     }));

@@ -18,7 +18,8 @@ test('an append succeeds only at the expected length, and takes effect once for 
   // The repeated append gets its original result.
   expect(await first()).toEqual({ appended: true, length: 3 });
   const events = ['a', 'b', 'c', 'd'].map((event, position) => ({ event, position }));
-  for (const from of upTo(6)) expect(await all(stream.read({ from }))).toEqual(events.slice(from));
+  for (const from of upTo(6))
+    expect(await all(stream.read({ from }))).toMatchObject(events.slice(from));
 });
 
 test('a watcher gets the appends of three writers whole, once and in order, while a node dies', async () => {

@@ -99,7 +99,7 @@ test('a value that is changed after the call is stored as it was at the call', a
   value.n = 2;
   bytes.fill('2');
   expect((await calls)[0]).toEqual({ state: 'done', results: { a: { n: 1 } } });
-  expect(await all(stream.read())).toEqual([{ position: 0, event: { n: 1 } }]);
+  expect(await all(stream.read())).toMatchObject([{ position: 0, event: { n: 1 } }]);
   expect((await stream.loadSnapshot())?.state).toEqual({ n: 1 });
   expect(await kv.mergingMap('m').get('f')).toEqual({ n: 1 });
   expect(await kv.getMany(['put', 'session'])).toEqual(['1', '1']);
@@ -330,8 +330,11 @@ describe('the watch of a stream', () => {
     const { stream, watch, remove } = await watchThreeEvents();
     await stream.append(['d', 'e']);
     await remove(0, 3);
-    expect((await watch.next()).value).toEqual({ position: 3, event: 'd' });
-    expect((await first(stream.watch({ from: 4 }))).value).toEqual({ position: 4, event: 'e' });
+    expect((await watch.next()).value).toMatchObject({ position: 3, event: 'd' });
+    expect((await first(stream.watch({ from: 4 }))).value).toMatchObject({
+      position: 4,
+      event: 'e',
+    });
   });
 });
 

@@ -189,7 +189,7 @@ export interface Entry<V> {
   readonly keyText: string;
   /**
    * The value. If a scan or watch cannot decode it, reading this property throws the codec's error.
-   * Copying a scanned entry then throws too, while a copy of a watch's change omits the value.
+   * Copying the entry then throws too.
    */
   readonly value: V;
   readonly version: Version;

@@ -102,10 +102,7 @@ export interface StreamReadOptions extends StreamWatchOptions {
 export interface StreamEvent<E> {
   readonly position: number;
   readonly event: E;
-  /**
-   * Set by `read` and `watch`. Pass it as their option `cursor` to continue after this event. It is
-   * not enumerable, so JSON and copies of the object omit it.
-   */
+  /** Set by `read` and `watch`. Pass it as their option `cursor` to continue after this event. */
   readonly cursor?: string;
 }
 

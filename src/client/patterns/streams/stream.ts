@@ -221,9 +221,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
   }
 
   #decode(stored: StreamEvent<unknown>, cursor: string): StreamEvent<E> {
-    // Not enumerable, because applications compare and store events as `{ position, event }`.
-    const property = { value: cursor, writable: true, configurable: true };
-    return Object.defineProperty(this.#codec.decode(this.#log.name, stored), 'cursor', property);
+    return { ...this.#codec.decode(this.#log.name, stored), cursor };
   }
 
   #copySnapshot(method: string, snapshot: StreamSnapshot<S>): StreamSnapshot<S> {
