@@ -2,8 +2,8 @@
 // the session's cookie.
 
 import { isDeepStrictEqual } from 'node:util';
-import { checkInteger } from '../client/api/checks.js';
-import { bytesCodec } from '../client/api/codecs/codec.js';
+import { checkInteger, checkObject, isObject } from '../client/api/checks.js';
+import { bytesCodec, jsonCodec } from '../client/api/codecs/codec.js';
 import { json } from '../client/api/codecs/json.js';
 import type { Kv } from '../client/api/types/kv.js';
 import { cloneJson, encodeJson } from '../client/api/entry.js';
@@ -14,6 +14,7 @@ import { systemClock } from '../io/ports/clock.js';
 import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
+import { SessionChanges, type SessionFields } from './session-changes.js';
 import { toTtlOption } from './ttl-option.js';
 import { listOptions, checkNames } from '../client/api/unknown-options.js';
 
@@ -27,6 +28,8 @@ export interface SessionStoreOptions {
 }
 
 interface SessionData {
+  /** Set on a request's session. It is not enumerable, and so is not stored. */
+  readonly id?: unknown;
   readonly cookie?: {
     /**
      * The remaining time in milliseconds. It is on a live cookie, but not in the serialized form.
@@ -53,6 +56,9 @@ const DAY_MS = 86_400_000;
 
 type Callback = (error: unknown, result?: unknown) => void;
 
+/** The method of express-session's `Store` that turns loaded data into `request.session`. */
+type CreateSession = (request: unknown, data: SessionData) => SessionData;
+
 /** Creates a store for express-session: `session({ store: quorateStore(session, kv), ... })`. */
 export function quorateStore<Store extends object>(
   library: { readonly Store: abstract new () => Store },
@@ -75,12 +81,38 @@ export function quorateStore<Store extends object>(
   // Keeps the calls on each session in the order in which express-session made them.
   const order = new CallOrder(bytes);
   const { connection } = viewOf(sessions);
+  const records = sessions.withCodec(json<SessionFields>());
+  /** The objects that are copies of a stored session. Saving one never creates the session. */
+  const copies = new WeakMap<object, SessionChanges>();
+  const trackCopy = (id: string, data: SessionData | undefined): SessionData | undefined => {
+    if (isObject(data)) copies.set(data, new SessionChanges(id, structuredClone({ ...data })));
+    return data;
+  };
+  const changesOf = (id: string, data: SessionData): SessionChanges | undefined => {
+    const changes = copies.get(data);
+    return changes?.id === id ? changes : undefined;
+  };
   const set = async (id: string, data: SessionData): Promise<unknown> => {
+    checkObject('session', data);
     const { ttlOption } = computeLifetime(data, ttlMs);
+    if (ttlOption === undefined) return destroy(id);
     const encoded = encodeJson(data);
-    return order.write([id], () =>
-      ttlOption ? bytes.put(id, encoded, ttlOption) : bytes.delete(id),
-    );
+    const fields = jsonCodec.decode(encoded) as SessionFields;
+    const save = async (): Promise<unknown> => {
+      const changes = changesOf(id, data);
+      // A session that has ended since it was loaded stays ended. That is no error, because
+      // express-session saves after the response has begun, and an error would cut it off.
+      if (changes !== undefined)
+        return changes.save(fields, (apply) =>
+          records.atomic(id, (stored) => stored && apply(stored), ttlOption),
+        );
+      const written = await bytes.put(id, encoded, ttlOption);
+      // The request that has created a session may save it again.
+      if (data.id === id) copies.set(data, new SessionChanges(id, fields));
+      return written;
+    };
+    // Updates need not wait for each other, because the SDK combines them in call order.
+    return order.multiStepWrite([id], save, changesOf(id, data) && 'update');
   };
   // express-session calls `touch` after a request that did not modify the session, to extend the
   // session's lifetime.
@@ -117,10 +149,10 @@ export function quorateStore<Store extends object>(
   const all = async (): Promise<Record<string, SessionData>> => {
     const entries: [string, SessionData][] = [];
     for await (const { keyText, value } of sessions.scan({ consistency: 'QUORUM' }))
-      entries.push([keyText, value]);
+      entries.push([keyText, trackCopy(keyText, value) as SessionData]);
     return Object.fromEntries(entries);
   };
-  const get = (id: string) => order.read([id], () => sessions.get(id));
+  const get = async (id: string) => trackCopy(id, await order.read([id], () => sessions.get(id)));
   const destroy = (id: string) => order.write([id], () => sessions.delete(id));
   const length = () => order.scan(() => sessions.count(''));
   /**
@@ -132,7 +164,15 @@ export function quorateStore<Store extends object>(
       (error: unknown) => callGuarded(connection, () => onResult?.(error)),
     );
   };
-  return Object.assign(new (library.Store as new () => Store)(), {
+  const store = new (library.Store as new () => Store)();
+  const { createSession } = store as { createSession: CreateSession };
+  return Object.assign(store, {
+    createSession(request: unknown, data: SessionData): SessionData {
+      const session = createSession.call(store, request, data);
+      const changes = copies.get(data);
+      if (changes !== undefined) copies.set(session, changes.copy());
+      return session;
+    },
     get: (id: string, done: Callback) => forwardToCallback(get(id), done),
     set: (id: string, data: SessionData, done?: Callback) => forwardToCallback(set(id, data), done),
     touch: (id: string, data: SessionData, done?: Callback) =>

@@ -89,7 +89,8 @@ export interface TouchOptions extends Pick<ReadOptions, 'timeoutMs' | 'signal'> 
 
 /**
  * Options for `count` and `deletePrefix`. `consistency` defaults to QUORUM regardless of the Kv's
- * setting, and `timeoutMs` applies per request.
+ * setting, except that a Kv which writes at LINEARIZABLE also deletes at that level. `timeoutMs`
+ * applies per request.
  */
 export interface PrefixOptions extends Pick<
   ScanOptions,

@@ -84,7 +84,10 @@ export async function scanAndDelete(
   const { from, onProgress } = options;
   const scan = planScan(prefix, options);
   const { consistency, zone, timeoutMs, signal, pageSize } = scan;
-  const request = { consistency, zone, timeoutMs, signal };
+  // A plain delete can lose to a concurrent LINEARIZABLE write, such as one that renews a session.
+  const isLinearizable = (options.consistency ?? viewOf(kv).profile.write.level) === 'LINEARIZABLE';
+  const level = isLinearizable ? 'LINEARIZABLE' : consistency;
+  const request = { consistency: level, zone, timeoutMs, signal };
   let count = from?.count ?? 0;
   let mayHaveDeleted = false;
   const keys: Uint8Array[] = [];
