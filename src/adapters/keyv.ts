@@ -13,10 +13,11 @@ import { json } from '../client/api/codecs/json.js';
 import type { Kv } from '../client/api/types/kv.js';
 import type { BatchResult } from '../client/api/types/options.js';
 import { encodeJson } from '../client/api/entry.js';
+import { invalidArgument } from '../core/errors.js';
 import { allowWhileClosing } from '../client/keys/view.js';
 import { CallOrder, throwPartialClear } from './call-order.js';
 import { checkKv } from './check-kv.js';
-import { toTtlOption } from './ttl-option.js';
+import { parseCacheTtl } from './ttl-option.js';
 import { listOptions, checkNames } from '../client/api/unknown-options.js';
 
 export interface KeyvStoreOptions {
@@ -43,8 +44,9 @@ interface NamespaceViews {
 export class KeyvQuorate {
   /** Keyv 4 and 5 offer `iterator` only for dialects that they know, so claim to be Redis. */
   readonly opts = { dialect: 'redis', url: '' };
-  /** Set by keyv. */
-  namespace?: string | undefined;
+  #namespace: string | undefined;
+  /** How many Keyv instances use this adapter. Each calls `on` once. */
+  #userCount = 0;
   readonly #root: Kv<Uint8Array>;
   #views: NamespaceViews | undefined;
   #isKeyv6 = false;
@@ -59,6 +61,20 @@ export class KeyvQuorate {
     checkNames('KeyvQuorate', listOptions<KeyvStoreOptions>()(['prefix']), options);
     const { prefix = 'keyv/' } = options;
     this.#root = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(prefix);
+  }
+
+  /** Set by keyv. */
+  get namespace(): string | undefined {
+    return this.#namespace;
+  }
+
+  set namespace(namespace: string | undefined) {
+    // Keyv 4 and 5 do not pass their namespace to `clear`, which would delete the other's keys.
+    if (!this.#isKeyv6 && this.#userCount > 1 && namespace !== this.#namespace) {
+      const problem = `the adapter already serves a Keyv with the namespace ${JSON.stringify(this.#namespace)}`;
+      throw invalidArgument('store', `${problem}. Create a new KeyvQuorate for each Keyv`);
+    }
+    this.#namespace = namespace;
   }
 
   /**
@@ -91,7 +107,8 @@ export class KeyvQuorate {
   async set(key: string, value: unknown, ttlMs?: number): Promise<boolean> {
     const { bytes, order } = this.#namespaceViews();
     const encoded = encodeJson(value);
-    await order.write([key], () => bytes.put(key, encoded, ttlMs ? toTtlOption(ttlMs) : undefined));
+    const lifetime = parseCacheTtl(ttlMs);
+    await order.write([key], () => bytes.put(key, encoded, lifetime));
     return true;
   }
 
@@ -145,11 +162,9 @@ export class KeyvQuorate {
     if (keysToClear !== undefined) this.#expectDeletes(keysToClear.toReversed(), []);
   }
 
-  /**
-   * Does nothing. Keyv subscribes to error events, but this adapter rejects the failed call
-   * instead.
-   */
+  /** Keyv subscribes to error events, but this adapter rejects the failed call instead. */
   on(): this {
+    this.#userCount++;
     return this;
   }
 
@@ -180,7 +195,7 @@ export class KeyvQuorate {
       type: 'put' as const,
       key,
       value: encodeJson(value),
-      ...(ttl ? toTtlOption(ttl) : {}),
+      ...parseCacheTtl(ttl),
     }));
     const keys = entries.map(({ key }) => key);
     throwIfAnyFailed(await order.write(keys, () => bytes.batch(puts)));

@@ -12,7 +12,8 @@ import { tagOf } from '../core/realms.js';
 import { allowWhileClosing, viewOf } from '../client/keys/view.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
-import { toTtlOption } from './ttl-option.js';
+import { followKeys, type KeyListener } from './follow-keys.js';
+import { parseCacheTtl } from './ttl-option.js';
 import { listOptions, checkNames } from '../client/api/unknown-options.js';
 
 interface Expiry {
@@ -45,6 +46,7 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
   checkNames('quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
+  parseCacheTtl(options.ttl);
   // A call that has begun must be able to finish its requests during `kv.close()`.
   const bytes = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(
     options.prefix ?? 'unstorage/',
@@ -57,9 +59,8 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     return value === undefined ? null : Buffer.from(value.buffer, value.byteOffset, value.length);
   };
   const set = async (key: string, value: unknown, expiry?: Expiry): Promise<void> => {
-    const ttl = expiry?.ttl ?? options.ttl;
-    const put = (stored: Uint8Array) =>
-      bytes.put(key, stored, ttl ? toTtlOption(ttl * 1_000) : undefined);
+    const lifetime = parseCacheTtl(expiry?.ttl ?? options.ttl, 1_000);
+    const put = (stored: Uint8Array) => bytes.put(key, stored, lifetime);
     // `tagOf` gives the built-in type name, and unlike `instanceof` works across realms.
     if (['Blob', 'File'].includes(tagOf(value))) {
       // Reading a Blob is asynchronous, so later calls on the key must wait until the put is done.
@@ -97,26 +98,30 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     async clear(prefix = '') {
       await order.clear(prefix);
     },
-    watch(listener: (event: 'update' | 'remove', key: string) => unknown) {
+    /** Resolves once every later change will be reported. */
+    async watch(listener: (event: 'update' | 'remove', key: string) => unknown) {
       const stopping = new AbortController();
-      const { signal } = stopping;
-      watches.add(stopping);
-      const { connection } = viewOf(bytes);
-      const follow = async (): Promise<void> => {
-        for await (const change of bytes.watch({ from: 'now', keysOnly: true, signal })) {
-          if (change.type === 'put')
-            callGuarded(connection, () => listener('update', change.keyText));
-          else if (change.type === 'delete')
-            callGuarded(connection, () => listener('remove', change.keyText));
-        }
-      };
-      follow().catch((error: unknown) => {
-        if (!signal.aborted) process.emitWarning(`A Quorate watch ended: ${String(error)}`);
-      });
-      return () => {
+      const stop = (): void => {
         watches.delete(stopping);
         stopping.abort();
       };
+      watches.add(stopping);
+      const { connection } = viewOf(bytes);
+      const guarded: KeyListener = (event, key) =>
+        callGuarded(connection, () => listener(event, key));
+      await new Promise<void>((resolve, reject) => {
+        let onFailure = reject;
+        const onLoaded = (): void => {
+          onFailure = (error) => process.emitWarning(`A Quorate watch ended: ${String(error)}`);
+          resolve();
+        };
+        followKeys(bytes, stopping.signal, onLoaded, guarded).catch((error: unknown) => {
+          if (stopping.signal.aborted) resolve();
+          else onFailure(error);
+          stop();
+        });
+      });
+      return stop;
     },
     dispose() {
       for (const stopping of watches) stopping.abort();
@@ -159,7 +164,7 @@ export default function mountDriver(
     getMeta: async (key) => open().getMeta(key),
     getKeys: async (base) => open().getKeys(base),
     clear: async (base) => open().clear(base),
-    watch: (listener) => open().watch(listener),
+    watch: async (listener) => open().watch(listener),
     async dispose() {
       const closing = opened;
       opened = undefined;

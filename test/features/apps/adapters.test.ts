@@ -7,10 +7,11 @@ import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
 import session from 'express-session';
 import fc from 'fast-check';
+import Keyv from 'keyv';
 import { describe, expect, test, vi } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
-import { quorateDriver } from '../../../src/adapters/unstorage.js';
+import mountDriver, { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { all, HOUR_MS, INVALID, sharedStore } from '../../support/shared-store.js';
 
 const shared = sharedStore();
@@ -133,6 +134,55 @@ test('keyv: deletes of one key do not wait for each other', async () => {
   expect(await Promise.all([adapter.delete('k'), adapter.delete('k')])).toEqual([true, true]);
 });
 
+test('keyv 5: an adapter refuses a second namespace, whose clear would empty the first', async () => {
+  const store = new KeyvQuorate(shared.kv, { prefix: 'one/' });
+  const first = new Keyv({ store });
+  first.namespace = 'a';
+  await first.set('k', 1);
+  expect(await new Keyv({ store, namespace: 'a' }).get('k')).toBe(1);
+  expect(() => new Keyv({ store, namespace: 'b' })).toThrow('a new KeyvQuorate for each Keyv');
+  expect(await first.get('k')).toBe(1);
+});
+
+test.each([{}, { serialize: undefined, deserialize: undefined }])(
+  'keyv 5: the adapter takes all that keyv passes it (%o)',
+  async (options) => {
+    const store = new KeyvQuorate(shared.kv, { prefix: 'passed/' });
+    const cache = new Keyv({ store, throwOnErrors: true, ...options });
+    await cache.set('a', { list: [1], absent: undefined });
+    await cache.set('b', null, 0);
+    await cache.setMany([{ key: 'c', value: 3, ttl: HOUR_MS + 0.5 }]);
+    expect(await cache.getMany(['a', 'b', 'c'])).toEqual([{ list: [1] }, null, 3]);
+    expect(await cache.hasMany(['c', 'd'])).toEqual([true, false]);
+    expect(await cache.deleteMany(['a', 'b', 'c'])).toBe(true);
+  },
+);
+
+test('unstorage: the driver takes the options that unstorage passes to every driver', async () => {
+  const driver = quorateDriver(shared.kv, { prefix: 'options/' });
+  const options = { ttl: '3600', maxDepth: 1, removeMeta: true, headers: {} };
+  const call = (method: keyof typeof driver, ...args: unknown[]): unknown =>
+    Reflect.apply(driver[method] as Function, driver, [...args, options]);
+  await call('setItem', 'a:b', '1');
+  const reads = [call('getItem', 'a:b'), call('hasItem', 'a:b'), call('getKeys', 'a:')];
+  expect(await Promise.all(reads)).toEqual(['1', true, ['a:b']]);
+  expect(await call('getMeta', 'a:b')).toMatchObject({ size: 1 });
+  await call('removeItem', 'a:c');
+  await call('clear', undefined);
+  expect(await shared.kv.count('options/')).toBe(0);
+});
+
+test('an adapter refuses an unknown option of its own, and a TTL that is not a number', async () => {
+  const [{ kv }, unknown] = [shared, { base: 'b/' } as object];
+  expect(() => new KeyvQuorate(kv, unknown)).toThrow('unknown option "base"');
+  expect(() => quorateDriver(kv, unknown)).toThrow('unknown option "base"');
+  expect(() => quorateStore(session, kv, unknown)).toThrow('unknown option "base"');
+  await expect(mountDriver(unknown).getItem('k')).rejects.toThrow('unknown option "base"');
+  expect(() => quorateDriver(kv, { ttl: NaN })).toThrow('ttl: must be a number');
+  await expect(quorateDriver(kv).setItem('k', 'v', { ttl: NaN })).rejects.toMatchObject(INVALID);
+  await expect(new KeyvQuorate(kv).set('k', 'v', NaN)).rejects.toMatchObject(INVALID);
+});
+
 test('express-session: clear tells how many sessions it has deleted', async () => {
   const call = sessionStore('counted/');
   for (const id of ['a', 'b']) await call('set', id, {});
@@ -175,7 +225,7 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
   const driver = quorateDriver(shared.kv, { prefix: 'watched/' });
   const other = quorateDriver(shared.kv, { prefix: 'watched/' });
   let calls = 0;
-  driver.watch(() => {
+  await driver.watch(() => {
     if (++calls % 2 === 0) return Promise.reject(new Error('async'));
     throw new Error('sync');
   });
@@ -187,7 +237,7 @@ test('unstorage: a watch outlives a listener that fails, and ends with dispose',
   // A second driver's watch shows that further changes were delivered.
   const callsBefore = calls;
   const seen: string[] = [];
-  other.watch((_, key) => seen.push(key));
+  await other.watch((_, key) => seen.push(key));
   while (seen.length < 3) await other.setItem('k', 'v');
   other.dispose();
   expect(calls).toBe(callsBefore);

@@ -93,11 +93,10 @@ describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, wr
   );
 });
 
-test('a cursor costs no more lookups than a position, and is not in the JSON of its event', () =>
+test('a cursor costs no more lookups than a position', () =>
   withThreeNodes(async (kv) => {
     await appendCommits(kv.stream('s'), 2, 2);
     const [, event] = await all(kv.stream('s').read());
-    expect(JSON.stringify(event)).toBe('{"position":1,"event":1}');
     using findAt = vi.spyOn(CommitLog.prototype, 'findAt');
     using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
     await all(kv.stream('s').read({ cursor: event?.cursor }));

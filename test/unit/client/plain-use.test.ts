@@ -179,6 +179,12 @@ describe('a scan', () => {
     expect(() => bad?.value).toThrow(/not JSON.*key "\d+\/b"/);
     expect(() => JSON.stringify(bad)).toThrow('is not JSON');
     expect(inspect(bad)).toContain('keyText');
+    // The change of a watch behaves alike.
+    for await (const change of kv.withCodec(json<boolean>()).watch({ key: 'b' })) {
+      if (change.type !== 'put') continue;
+      expect(() => ({ ...change })).toThrow('is not JSON');
+      break;
+    }
   });
 
   test('lets a merging map replace or delete a value that does not decode', async () => {
