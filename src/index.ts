@@ -11,6 +11,8 @@ export {
   type JsonCodec,
 } from './client/api/codecs/codec.js';
 export { json, type StandardSchema } from './client/api/codecs/json.js';
+export { DELETE } from './client/api/delete.js';
+export type { AsJson } from './client/api/codecs/as-json.js';
 export type { JsonKv, Kv } from './client/api/types/kv.js';
 export type {
   BatchOperation,
@@ -41,6 +43,7 @@ export type {
   Leadership,
   Lock,
   LockOptions,
+  UpdateResult,
   RequestOutcome,
   Updated,
 } from './client/api/types/linearizable.js';
@@ -124,6 +127,7 @@ export type {
   KeyIn,
   KvOf,
   Lifetime,
+  UpdateResultsOf,
   StreamOf,
   Transaction,
   TransactionAppendOptions,

@@ -7,6 +7,7 @@ import { type Connection, perConnection } from '../client/connection/connection.
 import type { Kv } from '../client/api/types/kv.js';
 import { viewOf } from '../client/keys/view.js';
 import { KvError } from '../core/errors.js';
+import { checkOutsideCallback } from '../client/api/running-callback.js';
 
 /** The unfinished calls on one key, which a new call must wait for. Its promises never reject. */
 interface KeyQueue {
@@ -80,14 +81,16 @@ export class CallOrder {
   }
 
   /** Runs a single put, delete or batch of `keys`. */
-  write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
+  async write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
+    checkOutsideCallback('a write of an adapter');
     return this.#trackWrite(this.#begin(keys, call, 'write'));
   }
 
   /**
    * Runs a write that takes several steps. Writes in the same `group` do not wait for each other.
    */
-  multiStepWrite<T>(keys: readonly string[], call: Call<T>, group?: string): Promise<T> {
+  async multiStepWrite<T>(keys: readonly string[], call: Call<T>, group?: string): Promise<T> {
+    checkOutsideCallback('a write of an adapter');
     return this.#trackWrite(this.#begin(keys, call, 'multi-step', group));
   }
 
@@ -108,7 +111,8 @@ export class CallOrder {
    * Instead, a later call first deletes the keys that it uses, and the clear then skips those keys.
    * For example, after `clear(); set('a')`, the `set` deletes 'a' and writes it, and 'a' survives.
    */
-  clear(prefix = ''): Promise<number> {
+  async clear(prefix = ''): Promise<number> {
+    checkOutsideCallback('a write of an adapter');
     return this.#trackWrite(this.#connection.call(() => this.#clear(prefix)));
   }
 

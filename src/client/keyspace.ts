@@ -1,4 +1,4 @@
-import { checkObject, copyOptions } from './api/checks.js';
+import { checkFunction, checkObject, copyOptions } from './api/checks.js';
 import type { Codec } from './api/codecs/codec.js';
 import { getMany, putMany, runBatch } from './keys/bulk/batch-calls.js';
 import { scanEntries } from './keys/bulk/scan-entries.js';
@@ -8,6 +8,7 @@ import { createPatternContext } from './patterns/pattern-context.js';
 import { getRequestState } from './requests/request-state.js';
 import { updateSingleKey, touchKey } from './transactions/atomic/atomic.js';
 import { createCounter } from './transactions/atomic/counter.js';
+import type { DELETE } from './api/delete.js';
 import { checkCodec } from './api/entry.js';
 import type { Kv } from './api/types/kv.js';
 import type {
@@ -32,6 +33,7 @@ import type {
   Election,
   Lock,
   LockOptions,
+  UpdateResult,
   RequestOutcome,
 } from './api/types/linearizable.js';
 import { Leases } from './patterns/locks/lock.js';
@@ -82,8 +84,9 @@ import {
   rejectIfExtra,
 } from './api/unknown-options.js';
 import { updateTogether, readTogether } from './transactions/multi-key-calls.js';
+import { refuseInCallback, runOutside } from './api/running-callback.js';
 
-type UpdateOne<V> = (current: V | undefined) => V | undefined;
+type UpdateOne<V> = (current: V | undefined) => UpdateResult<V>;
 type UpdateAll = (current: unknown[]) => readonly unknown[];
 
 /**
@@ -113,11 +116,11 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   put(key: Key, value: V, options?: PutOptions, extra?: unknown): Promise<Written> {
-    return rejectIfExtra('put', extra) ?? putKey(this.#view, key, value, options);
+    return this.#rejectWrite('put', extra) ?? putKey(this.#view, key, value, options);
   }
 
   delete(key: Key, options?: WriteOptions, extra?: unknown): Promise<Written> {
-    return rejectIfExtra('delete', extra) ?? deleteKey(this.#view, key, options);
+    return this.#rejectWrite('delete', extra) ?? deleteKey(this.#view, key, options);
   }
 
   getMany(keys: Iterable<Key>, options?: ReadOptions, extra?: unknown): Promise<(V | undefined)[]> {
@@ -129,7 +132,7 @@ export class Keyspace<V> implements Kv<V> {
     options?: Omit<PutOptions, 'version'>,
     extra?: unknown,
   ): Promise<Written[]> {
-    return rejectIfExtra('putMany', extra) ?? putMany(this.#view, entries, options);
+    return this.#rejectWrite('putMany', extra) ?? putMany(this.#view, entries, options);
   }
 
   batch(
@@ -137,7 +140,14 @@ export class Keyspace<V> implements Kv<V> {
     options?: BatchOptions,
     extra?: unknown,
   ): Promise<BatchResult<V>[]> {
-    return rejectIfExtra('batch', extra) ?? runBatch(this.#view, operations, options);
+    // Anything but an array may be an iterator, which can be read only once.
+    const onlyReads =
+      Array.isArray(operations) &&
+      operations.every((one) => (one as { type?: string } | null)?.type === 'get');
+    return (
+      (onlyReads ? rejectIfExtra('batch', extra) : this.#rejectWrite('batch', extra)) ??
+      runBatch(this.#view, operations, options)
+    );
   }
 
   scan(options?: ScanOptions & { readonly keysOnly?: false }): AsyncIterable<Entry<V>>;
@@ -162,10 +172,10 @@ export class Keyspace<V> implements Kv<V> {
   cas(
     key: Key,
     options: CasOptions<V>,
-    next: V | undefined,
+    next: V | typeof DELETE,
     extra?: unknown,
   ): Promise<CasResult<V>> {
-    return rejectIfExtra('cas', extra) ?? casKey(this.#view, key, options, next);
+    return this.#rejectWrite('cas', extra) ?? casKey(this.#view, key, options, next);
   }
 
   /** The overloads of {@link Kv.atomic} give the type of the result. */
@@ -175,12 +185,28 @@ export class Keyspace<V> implements Kv<V> {
     options: AtomicOptions = {},
     extra?: unknown,
   ): Promise<never> {
-    const rejection = rejectIfExtra('atomic', extra);
+    const rejection = this.#rejectWrite('atomic', extra);
     if (rejection !== undefined) return rejection;
     const updated = Array.isArray(keys)
       ? updateTogether(this.#view, keys, update as UpdateAll, options)
       : updateSingleKey(this.#view, keys as Key, update as UpdateOne<V>, options);
     return updated as Promise<never>;
+  }
+
+  outside<T>(work: () => T, extra?: unknown): T {
+    checkNoExtra('outside', extra);
+    checkFunction('work', work);
+    return runOutside(work);
+  }
+
+  /**
+   * Rejects a write that has a surplus argument, or comes from inside a callback. The SDK's own
+   * steps and renewals are exempt: a shared timer may run them in any caller's async context.
+   */
+  #rejectWrite(method: string, extra: unknown): Promise<never> | undefined {
+    const { isStep, keepsLease } = this.#view.profile.write;
+    const refusal = isStep || keepsLease ? undefined : refuseInCallback(method);
+    return refusal === undefined ? rejectIfExtra(method, extra) : Promise.reject(refusal);
   }
 
   /** Gives the SDK's other layers and the adapters access to this Kv's view, as `parts`. */
@@ -205,7 +231,7 @@ export class Keyspace<V> implements Kv<V> {
   ): Transaction<V> | Promise<unknown> {
     if (typeof callback === 'function')
       return (
-        rejectIfExtra('transaction', extra) ??
+        this.#rejectWrite('transaction', extra) ??
         runTransaction(this.#view, callback as TransactionCallback<V, unknown>, options)
       );
     checkNoExtra('transaction', callback ?? options);
@@ -239,11 +265,11 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   lock(name: string, options: LockOptions = {}, extra?: unknown): Promise<Lock> {
-    return rejectIfExtra('lock', extra) ?? new Leases(this.#view).lock(name, options);
+    return this.#rejectWrite('lock', extra) ?? new Leases(this.#view).lock(name, options);
   }
 
   tryLock(name: string, options: LockOptions = {}, extra?: unknown): Promise<Lock | undefined> {
-    return rejectIfExtra('tryLock', extra) ?? new Leases(this.#view).tryLock(name, options);
+    return this.#rejectWrite('tryLock', extra) ?? new Leases(this.#view).tryLock(name, options);
   }
 
   election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}, extra?: unknown): Election {
@@ -256,7 +282,7 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   touch(key: Key, options: TouchOptions, extra?: unknown): Promise<boolean> {
-    return rejectIfExtra('touch', extra) ?? touchKey(this.#view, key, options);
+    return this.#rejectWrite('touch', extra) ?? touchKey(this.#view, key, options);
   }
 
   count(prefix: Key, options: PrefixOptions = {}, extra?: unknown): Promise<number> {
@@ -264,7 +290,7 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   deletePrefix(prefix: Key, options: PrefixOptions = {}, extra?: unknown): Promise<number> {
-    return rejectIfExtra('deletePrefix', extra) ?? deletePrefix(this.#view, prefix, options);
+    return this.#rejectWrite('deletePrefix', extra) ?? deletePrefix(this.#view, prefix, options);
   }
 
   session(options: string | SessionOptions = {}, extra?: unknown): KvSession<V> {

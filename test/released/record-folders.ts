@@ -81,7 +81,7 @@ async function restartAndRewrite(sdk: typeof Sdk, cluster: ProcessCluster): Prom
     await kv.put(`linearizable/${i}`, `${i}`, { consistency: 'LINEARIZABLE' });
   }
   await kv.cas('linearizable/0', { expect: { value: '0' } }, 'swapped');
-  await kv.cas('linearizable/1', { expect: { value: '1' } }, undefined);
+  await kv.cas('linearizable/1', { expect: { value: '1' } }, sdk.DELETE);
   await kv.cas('linearizable/2', { expect: { value: '2' }, ttlMs: YEARS_MS }, 'expires');
   for (let i = 0; i < 5; i++) await kv.counter('linearizable/count').add(i);
   const lock = await kv.lock('released');

@@ -6,7 +6,7 @@ import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { isReserved } from '../../../src/core/reserved-keys.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
-import type { Kv } from '../../../src/index.js';
+import { DELETE, type Kv } from '../../../src/index.js';
 import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { jsonToBytes } from '../../output/byte-text.js';
 import { predictChanges, type KeyChange } from '../../output/preview.js';
@@ -221,7 +221,7 @@ async function writeUntilDone(
       if (value === undefined && current === undefined) return 'expired';
       // With `--missing`, write only if the key is still absent.
       if (job.onConflict === 'keep') {
-        const { swapped } = await kv.cas(key, { expect: 'absent', expiresAtMs }, value);
+        const { swapped } = await kv.cas(key, { expect: 'absent', expiresAtMs }, value ?? DELETE);
         return swapped ? 'written' : 'kept';
       }
       const { shadowedBy } = await (value === undefined

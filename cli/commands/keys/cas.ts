@@ -1,3 +1,4 @@
+import { DELETE } from '../../../src/index.js';
 import { printCas, requireLinearizable } from './cas-view.js';
 import { withKv } from '../../options/connection.js';
 import { usageError } from '../../output/failure.js';
@@ -48,7 +49,7 @@ Examples:
           throw usageError('specify either NEXT or --delete');
         }
         const key = keyArgument(name, flags.keyHex);
-        const next = nextText === undefined ? undefined : Buffer.from(nextText);
+        const next = nextText === undefined ? DELETE : Buffer.from(nextText);
         const casOptions = {
           expect: { value: Buffer.from(expectedText) },
           receipt: flags.receipt,

@@ -9,7 +9,14 @@ import { invalidArgument } from '../../../src/core/errors.js';
 import { MAX_PAGE_BYTES } from '../../../src/core/limits.js';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
 import { hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
-import type { Consistency, Entry, Kv, ScanOptions, Written } from '../../../src/index.js';
+import {
+  DELETE,
+  type Consistency,
+  type Entry,
+  type Kv,
+  type ScanOptions,
+  type Written,
+} from '../../../src/index.js';
 import { checkPrefix } from '../../options/prefixes.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { entryView, formatIsoTime } from '../../output/entry-view.js';
@@ -216,7 +223,7 @@ async function write(
     throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
   if (marker) return writeOnce(kv, marker, parameters, value);
   const result = await writePhases.run(kv, key, 'LINEARIZABLE', (kvInPhase) =>
-    kvInPhase.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value),
+    kvInPhase.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value ?? DELETE),
   );
   if (!result.swapped) throw conditionError(412, key, result);
   return result;

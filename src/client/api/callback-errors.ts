@@ -2,13 +2,14 @@
 // It keeps them from crashing the SDK or the process.
 
 import { warnOfError, type WarningOwner } from './error-warnings.js';
+import { runOutside } from './running-callback.js';
 
 /**
  * Calls an application's callback without waiting for it. If it throws or rejects, emits a process
  * warning that refers to it as `label`.
  */
 export function callGuarded(owner: WarningOwner, call: () => unknown, label = 'A callback'): void {
-  new Promise((resolve) => resolve(call())).catch((thrown: unknown) =>
+  new Promise((resolve) => resolve(runOutside(call))).catch((thrown: unknown) =>
     warnOfError(owner, `${label} passed to Quorate failed`, thrown),
   );
 }

@@ -9,6 +9,7 @@ import { isBytes } from '../../core/realms.js';
 import type { Version } from '../../core/records/version.js';
 import { checkObject } from './checks.js';
 import { decodeText, isThenable, jsonCodec, type Codec } from './codecs/codec.js';
+import { isDelete } from './delete.js';
 import type { Entry } from './types/options.js';
 
 /** `declare` emits no field, so that an entry has no property for a missing expiry or receipt. */
@@ -109,13 +110,17 @@ export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Ar
   } catch (thrown) {
     const error = toCodecError(codec, 'decode', thrown);
     if (key === undefined) throw error;
-    const text = decodeText(key);
-    const name = text === undefined ? `0x${toHex(key)}` : JSON.stringify(text);
-    throw new KvError(error.code, `${error.message} (key ${name})`, {
+    throw new KvError(error.code, `${error.message} (key ${formatKey(key)})`, {
       cause: error.cause ?? error,
       advice: 'Read the key with the codec that wrote it, or replace or delete its value.',
     });
   }
+}
+
+/** Formats a key for a message. */
+export function formatKey(key: Uint8Array): string {
+  const text = decodeText(key);
+  return text === undefined ? `0x${toHex(key)}` : JSON.stringify(text);
 }
 
 /**
@@ -135,6 +140,8 @@ export function encodeJson(value: unknown): Uint8Array {
 export function encodeValue<V>(codec: Codec<V>, value: V): Uint8Array {
   // A codec may accept a promise, for example as `{}`, and that would overwrite the stored value.
   if (isThenable(value)) throw invalidArgument('value', 'is a promise: await it first');
+  if (isDelete(value))
+    throw invalidArgument('value', 'is DELETE, which cannot be stored. Call delete');
   let bytes: Uint8Array;
   try {
     bytes = codec.encode(value);

@@ -1,8 +1,9 @@
-// Implements `get`, `put`, `delete`, `cas` and `outcome`, which each take one request. They are not
-// async functions, because an async function would allocate a second promise.
+// Implements `get`, `put`, `delete`, `cas` and `outcome`. They are not async
+// functions, because an async function would allocate a second promise.
 
 import { type KvError, invalidArgument } from '../../core/errors.js';
-import { checkObject } from '../api/checks.js';
+import { checkFlag, checkObject } from '../api/checks.js';
+import { isDelete, type DELETE } from '../api/delete.js';
 import type { Kv } from '../api/types/kv.js';
 import type { Counter, CasOptions, CasResult, RequestOutcome } from '../api/types/linearizable.js';
 import type { ReadOptions, PutOptions, WriteOptions, Key, Written } from '../api/types/options.js';
@@ -16,9 +17,9 @@ import {
   type RecordReader,
   PromisedResult,
   ClientWrite,
-  CompareAndSet,
   OutcomeQuery,
 } from '../requests/requests.js';
+import { submitCas } from './compare-and-set.js';
 import type { View } from './view.js';
 
 /** A result is reported with the index of its item in a batch. A single request has only one. */
@@ -38,7 +39,7 @@ export const GET_OPTIONS = listOptions<ReadOptions>()(
 export const PUT_OPTIONS = listOptions<PutOptions>()([...LIFETIME, ...WRITE]);
 const DELETE_OPTIONS = listOptions<WriteOptions>()(WRITE);
 const CAS_OPTIONS = listOptions<CasOptions<unknown>>()(
-  ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
+  ['expect', 'keepTtl', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
   'consistency',
   'lockAge',
 );
@@ -112,7 +113,7 @@ export function casKey<V>(
   view: View<V>,
   key: Key,
   options: CasOptions<V>,
-  next: V | undefined,
+  next: V | typeof DELETE,
 ): Promise<CasResult<V>> {
   const result = new PromisedResult<CasResult<V>>();
   try {
@@ -123,13 +124,23 @@ export function casKey<V>(
     if (plan.level !== 'LINEARIZABLE') {
       throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
     }
-    // Without a next value, the compare-and-set deletes the key.
-    if (next === undefined) checkNoLifetime(plan);
+    const keepTtl = checkFlag('keepTtl', options.keepTtl ?? false);
+    if (next === undefined && options.expect !== 'absent')
+      throw invalidArgument(
+        'next',
+        "is undefined. To delete the key, pass DELETE, which 'quorate' exports",
+      );
+    const deletes = isDelete(next) || next === undefined;
+    if (deletes) checkNoLifetime(plan);
+    if (deletes && keepTtl)
+      throw invalidArgument('keepTtl', 'is only for puts: a delete does not expire');
     const rejection = rejectIfFull(view.connection, /* trace span */ 'put', plan);
     if (rejection !== undefined) return rejection;
     const bytes = view.prepareKey(key);
-    const value = next === undefined ? undefined : view.encode(next);
-    new CompareAndSet(view.connection, bytes, value, plan, view.entryReader, result).submit();
+    const value = deletes ? undefined : view.encode(next);
+    // A key that is expected to be absent has no expiry to keep.
+    const keepsExpiry = keepTtl && options.expect !== 'absent';
+    submitCas({ view, key: bytes, value, plan, keepTtl: keepsExpiry }, result);
   } catch (error) {
     result.onFailure(ONLY_ITEM, error as KvError);
   }

@@ -2,8 +2,8 @@
 // prefix `KIND/NAME/#`.
 
 import { invalidArgument } from '../../core/errors.js';
-import { decodeText, encodeText, jsonCodec } from '../api/codecs/codec.js';
-import { checkSchema, json, type StandardSchema } from '../api/codecs/json.js';
+import { decodeText, encodeText, jsonCodec, type Codec } from '../api/codecs/codec.js';
+import { checkSchema, type StandardSchema } from '../api/codecs/json.js';
 import type { Kv } from '../api/types/kv.js';
 import type { Key } from '../api/types/options.js';
 import type { SchemaOptions } from '../api/types/patterns.js';
@@ -118,7 +118,10 @@ function keyAfterPattern(name: string): Key {
  * could lose jobs and events.
  */
 export function createJsonNamespace<T>({ kv }: PatternContext, prefix: string): Kv<T> {
-  return kv.namespace(prefix).withCodec(json<T>()).with({ consistency: 'QUORUM' });
+  return kv
+    .namespace(prefix)
+    .withCodec(jsonCodec as Codec<T>)
+    .with({ consistency: 'QUORUM' });
 }
 
 /**

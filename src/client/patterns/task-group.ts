@@ -1,5 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Connection } from '../connection/connection.js';
+import { runOutside } from '../api/running-callback.js';
 
 /** How often `waitForAll` checks whether it is being awaited by one of the tasks. */
 const CALLER_CHECK_MS = 50;
@@ -42,7 +43,8 @@ export class TaskGroup {
       if (this.#running.size === 0) this.#allEnded.abort();
     };
     this.#running.add(name);
-    void Object.defineProperty(task, 'name', { value: name })();
+    // A transaction's callback may have started the group, or the shared timer that starts the task.
+    void runOutside(Object.defineProperty(task, 'name', { value: name }));
   }
 
   /**

@@ -93,7 +93,7 @@ export abstract class ClientOperation<R = unknown>
   readonly sharesCoordinator: boolean;
   /** The options sent to the node. They start as `plan`, the caller's validated options. */
   options: CallOptions;
-  /** The encoded record of a write. Only {@link updateVersion} may replace it. */
+  /** The encoded record of a write. Only {@link updateVersion} may replace it before the end. */
   record: Uint8Array = NO_BYTES;
   /** The version of a write. For an outcome query, the version of the write in question. */
   version: Version;

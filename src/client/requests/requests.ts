@@ -7,7 +7,6 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { unpackSum, withoutSum } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
 import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import {
@@ -19,12 +18,7 @@ import {
   type RecordFields,
 } from '../../core/records/record.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
-import {
-  encodeVersion,
-  readVersion,
-  ZERO_VERSION,
-  type Version,
-} from '../../core/records/version.js';
+import { encodeVersion, readVersion, type Version } from '../../core/records/version.js';
 import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
 import { withLagLimit } from '../connection/clocks/stamp-lag.js';
 import type { Entry, Written } from '../api/types/options.js';
@@ -36,6 +30,7 @@ import { isOrdered, type RequestPlan } from './request-plan.js';
 import type { Connection } from '../connection/connection.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
 import { toStoredKey } from '../api/stored-keys.js';
+import { NEVER_MATCHES } from './expect.js';
 
 /** Exposes the result of a single operation as a promise. */
 export class PromisedResult<R> implements ResultSink<R> {
@@ -357,12 +352,6 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
     this.end({ swapped: false, found, requestId, ...receiptField }, undefined);
   }
 }
-
-/**
- * A condition that never matches, because no record has version 0. A node too old to support an
- * addition treats it as a compare-and-set with this condition, and changes nothing.
- */
-const NEVER_MATCHES = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
 
 /**
  * Adds to a counter on the server, and applies the plan's `ttlMs` if the counter has no expiry.

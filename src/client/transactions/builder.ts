@@ -3,6 +3,7 @@
 
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
+import type { RecordFields } from '../../core/records/record.js';
 import type { Version } from '../../core/records/version.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { isObject } from '../api/checks.js';
@@ -12,7 +13,7 @@ import type { Entry, Key } from '../api/types/options.js';
 import type { AddOptions, Queue } from '../api/types/queues.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
-import { ABSENT, encodeExpectOption } from '../requests/expect.js';
+import { ABSENT, encodeExpectOption, restateExpectation } from '../requests/expect.js';
 import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
 import { rejectIfCommitsFull } from './coalescing/call-group.js';
 import { runLinearizable } from './coalescing/retry-context.js';
@@ -29,14 +30,22 @@ import type {
   TransactionOptions,
 } from '../api/types/transactions.js';
 import { checkOptions, checkNoExtra, checkNothingAfter } from '../api/unknown-options.js';
+import { checkOutsideCallback } from '../api/running-callback.js';
 
 /** What `check` expects of a key. An entry stands for its version, and undefined for "absent". */
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
+/** The check and write of one key. */
+interface BuiltItem<Found> extends TransactionItem {
+  /** The view that added the check. It decodes the key's entry if the check fails. */
+  readonly checkView: View<Found>;
+  /** The check as the application stated it. */
+  readonly statedExpect: Uint8Array;
+}
+
 /** The contents of one transaction, shared by all the builders that `in()` creates for it. */
 interface TransactionContents<Found> {
-  /** The check and write of each key. `view` decodes the key's entry if its check fails. */
-  readonly items: Map<string, TransactionItem & { readonly view: View<Found> }>;
+  readonly items: Map<string, BuiltItem<Found>>;
   /** The queue jobs and stream appends. */
   readonly inserts: PatternInsert[];
 }
@@ -94,7 +103,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     return this.#mergeItem(key, { write: { kind: 'delete' } });
   }
 
-  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}, extra?: unknown): this {
+  add<T>(queue: Queue<T, unknown>, data: T, options: AddOptions = {}, extra?: unknown): this {
     checkNothingAfter('transaction.add', extra);
     this.#contents.inserts.push(createInsert(this.#view, 'queue', queue, data, options));
     return this;
@@ -134,6 +143,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   async commit(options: TransactionOptions = {}, extra?: unknown): Promise<CommitResult<Found>> {
     checkNothingAfter('transaction.commit', extra);
     const { connection, profile } = this.#view;
+    if (!profile.write.isStep) checkOutsideCallback('transaction.commit');
     checkOptions('transaction.commit', DEADLINE_OPTIONS, options);
     // Under overload, reject the call now. The connection's window for commits would reject it too,
     // but only after the call had used half of the CPU time that it needs.
@@ -141,14 +151,18 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     if (rejection !== undefined) return rejection;
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
-    const result = await runLinearizable(this.#view, options, (retry) =>
-      commitConditionally(retry, items, inserts, enqueueAndRecover),
-    );
+    const result = await runLinearizable(this.#view, options, async (retry) => {
+      for (;;) {
+        const outcome = await commitConditionally(retry, items, inserts, enqueueAndRecover);
+        if (outcome.kind === 'committed' || !restateCheck(items, outcome.item, outcome.found))
+          return outcome;
+      }
+    });
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
-    // A check failed. Report its key and current entry as the view that added the key sees them.
+    // A check failed. Report its key and current entry as the view that added the check sees them.
     const stored = result.item.key;
-    const view = items.find((item) => item === result.item)?.view;
+    const view = items.find((item) => item === result.item)?.checkView;
     const key = stripPrefix(view?.prefix ?? NO_BYTES, stored);
     const keyText = Buffer.from(key).toString();
     const found = view && decodeEntry(view, stored, result.found);
@@ -165,9 +179,34 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
       throw invalidArgument('check', 'the transaction already has a different check for this key');
     }
-    this.#contents.items.set(name, { key, expect, write, view: this.#view });
+    const checkView = addition.expect === undefined && earlier ? earlier.checkView : this.#view;
+    this.#contents.items.set(name, { key, expect, statedExpect: expect, write, checkView });
     return this;
   }
+}
+
+/**
+ * If the check of `failed` expects a value that `found` holds in other bytes, replaces it in `items`
+ * by a check of those bytes, and returns true.
+ */
+function restateCheck<Found>(
+  items: BuiltItem<Found>[],
+  failed: TransactionItem,
+  found: RecordFields | undefined,
+): boolean {
+  const index = items.findIndex((item) => item === failed);
+  const item = items[index];
+  if (item === undefined || found === undefined || found.tombstone) return false;
+  const { checkView, key, statedExpect } = item;
+  const expect = restateExpectation(
+    { codec: checkView.codec, key },
+    statedExpect,
+    item.expect,
+    found.value,
+  );
+  if (expect === undefined) return false;
+  items[index] = { ...item, expect };
+  return true;
 }
 
 /**

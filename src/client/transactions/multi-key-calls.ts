@@ -7,11 +7,10 @@ import type { Entry, Key } from '../api/types/options.js';
 import { checkArray, withErrorPath, checkFlag, checkFunction } from '../api/checks.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
-import { parseLifetime } from '../requests/request-plan.js';
 import { decodeEntry } from './arguments.js';
 import type { KeyValues } from './coalescing/draft.js';
 import { runLinearizable } from './coalescing/retry-context.js';
-import { applyUpdate } from './updates/apply-update.js';
+import { applyUpdate, parseUpdateOptions } from './updates/apply-update.js';
 import { enqueueAndRecover } from './lost-response.js';
 import { readSnapshot, updateKeys } from './multi-key.js';
 import type {
@@ -58,10 +57,9 @@ export async function updateTogether<V>(
   const ownerAt = (index: number) => owners[index] as View<unknown>;
   checkFunction('update', update);
   checkOptions('atomic', ATOMIC_TOGETHER_OPTIONS, options);
-  const { ttlMs, keepTtl = false, shareCommit = false } = options;
+  const { ttlMs, keepTtl, shareCommit = false } = options;
   checkFlag('shareCommit', shareCommit);
-  checkFlag('keepTtl', keepTtl);
-  const editOptions = { ...parseLifetime({ ttlMs }), keepTtl };
+  const editOptions = parseUpdateOptions({ ttlMs, keepTtl });
   let values: unknown[] = [];
   // This may run several times. `values` ends up holding the result of the last run.
   const change = (current: KeyValues): (ItemWrite | undefined)[] => {
@@ -112,9 +110,7 @@ function toStoredKeys<K>(keys: readonly K[], toStored: (key: K) => Uint8Array): 
   );
 }
 
-/**
- * Checks that `update` returned one value per key. A value omitted by mistake would delete its key.
- */
+/** Checks that `update` returned one value per key. */
 function checkUpdateResult<V>(values: readonly V[], count: number): V[] {
   checkSynchronous(values);
   if (Array.isArray(values) && values.length === count) return [...(values as V[])];

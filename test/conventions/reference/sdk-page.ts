@@ -20,7 +20,7 @@ const CHAPTERS: Readonly<Record<string, RegExp>> = {
   Connecting: /client\/connect\.ts/,
   'Key-value operations': /types\/kv\.ts/,
   'Options and results': /types\/options\.ts/,
-  'Compare-and-set, counters, locks and elections': /linearizable/,
+  'Compare-and-set, counters, locks and elections': /linearizable|delete\.ts/,
   Watches: /watches\.ts/,
   Transactions: /transactions\.ts/,
   Sagas: /sagas\.ts/,

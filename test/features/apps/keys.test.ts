@@ -20,25 +20,13 @@ describe('the expiry of a key', () => {
     await expect(shared.kv.touch('t', {} as never)).rejects.toMatchObject(INVALID);
   });
 
-  test('is kept by atomic only with keepTtl, which does not prevent a delete', async () => {
-    const { expiresAtMs } = await shared.kv.put('a', '1', { ttlMs: HOUR_MS });
-    // With `keepTtl`, `ttlMs` does not replace an existing expiry.
-    await shared.kv.atomic('a', () => '2', { keepTtl: true, ttlMs: 1 });
-    expect(await expiryOf('a')).toBe(expiresAtMs);
-    await shared.kv.atomic('a', () => '3');
-    expect(await expiryOf('a')).toBeUndefined();
-    await shared.kv.touch('a', { ttlMs: HOUR_MS });
-    await shared.kv.atomic('a', () => undefined, { keepTtl: true });
-    expect(await shared.kv.get('a')).toBeUndefined();
-  });
-
   test('makes a value count as absent if it passes during an atomic update', async () => {
     await shared.kv.put('e', 'old', { ttlMs: HOUR_MS });
     const update = (held: string | undefined) => {
       if (held !== undefined) void shared.store.advance(2 * HOUR_MS);
       return `after ${held}`;
     };
-    expect((await shared.kv.atomic('e', update, { keepTtl: true })).value).toBe('after undefined');
+    expect((await shared.kv.atomic('e', update)).value).toBe('after undefined');
   });
 
   test('is set by the first addition to a counter, and not by later concurrent ones', async () => {

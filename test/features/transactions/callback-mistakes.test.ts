@@ -1,7 +1,8 @@
-// Mistakes in the callback of `kv.transaction`: promises that are not awaited, nested updates, and
+// Mistakes in the callback of `kv.transaction`: promises that are not awaited, writes through `kv`, and
 // callbacks that hang or are slow. The tests run on three simulated nodes, in virtual time.
 
-import { beforeEach, describe, expect, test, vi } from 'vitest';
+import { describe, expect, test } from 'vitest';
+import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { json, type Kv, type TransactionContext } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
@@ -22,7 +23,7 @@ function play(scene: (given: Scene) => Promise<void>): Promise<void> {
     const withRerun: Scene['withRerun'] = (key, rerun) =>
       kv.transaction(async (tx) => {
         // The first run causes its own conflict, by writing 10 to the key outside the transaction.
-        await ((await increment(key)(tx)) === 1 ? kv.put(key, 10) : rerun(tx));
+        await ((await increment(key)(tx)) === 1 ? kv.outside(() => kv.put(key, 10)) : rerun(tx));
       });
     await scene({ kv, sim, withRerun });
   });
@@ -36,15 +37,6 @@ const increment = (key: string) => async (tx: Tx) => {
   tx.put(key, old + 1);
   return old + 1;
 };
-
-const warnings: unknown[][] = [];
-beforeEach(() => {
-  warnings.length = 0;
-  const warn = vi
-    .spyOn(process, 'emitWarning')
-    .mockImplementation((...all) => void warnings.push(all));
-  return () => warn.mockRestore();
-});
 
 test.each([
   { name: 'beside another write', writes: true },
@@ -89,56 +81,94 @@ test('a put of the value that was read removes its expiry, unless it asks to kee
     expect(await confirm(false)).toEqual(permanent);
   }));
 
-describe('an update inside a callback', () => {
-  // A callback's second run holds its keys within the connection, so an inner update of one of
-  // them would wait forever.
-  const DEADLOCK = {
-    ...INVALID,
-    message: expect.stringContaining("inside a transaction's callback"),
-  };
+describe('a write through kv inside a callback', () => {
+  const step = { name: 'a', run() {} };
+  /** Each row has the call, the remedy that its error names, and the write. */
+  const WRITES: [string, string, (kv: Kv<number>) => Promise<unknown>][] = [
+    ['put', 'tx.put', (kv) => kv.put('k', 1)],
+    ['putMany', 'tx.put', (kv) => kv.namespace('n/').putMany([['k', 1]])],
+    ['delete', 'tx.delete', (kv) => kv.delete('k')],
+    ['deletePrefix', 'tx.delete', (kv) => kv.deletePrefix('k')],
+    ['batch', 'tx.put', (kv) => kv.batch([{ type: 'put', key: 'k', value: 1 }])],
+    ['cas', 'tx.get', (kv) => kv.cas('k', { expect: 'absent' }, 1)],
+    ['atomic', 'tx.get', (kv) => kv.atomic(['k'], () => [1])],
+    ['touch', 'tx.get', (kv) => kv.touch('k', { ttlMs: 1 })],
+    ['transaction', 'tx.get', (kv) => kv.transaction(increment('k'))],
+    ['transaction.commit', 'tx.get', (kv) => kv.transaction().put('k', 1).commit()],
+    ['counter.add', 'tx.get', (kv) => kv.counter('k').add()],
+    ['session.put', 'tx.put', (kv) => kv.session().put('k', 1)],
+    ['queue.add', 'tx.add', (kv) => kv.queue('q').add(1)],
+    ['queue.remove', 'before or after', (kv) => kv.queue('q').remove('id')],
+    ['stream.append', 'tx.append', (kv) => kv.stream('s').append([1])],
+    ['stream.trim', 'before or after', (kv) => kv.stream('s').trim({ keepLast: 0 })],
+    ['mergingCounter.add', 'before or after', (kv) => kv.mergingCounter('m').add()],
+    ['lock', 'before or after', (kv) => kv.lock('l')],
+    ['election.campaign', 'before or after', (kv) => kv.election('e').campaign('me')],
+    ['saga.run', 'before or after', (kv) => kv.saga('s', [step]).run('1', 1)],
+    ['a write of an adapter', 'before or after', (kv) => new KeyvQuorate(kv).set('k', 'v')],
+  ];
 
-  test('warns once, and succeeds if it and the outer transaction only read the key that they share', () =>
-    play(async ({ kv, withRerun }) => {
-      await Promise.all(upTo(3).map(() => kv.transaction(increment('beside'))));
-      expect(warnings).toEqual([]);
-      for (const key of ['a', 'b']) await withRerun(key, () => kv.transaction(increment('inner')));
-      expect(await kv.getMany(['a', 'b', 'inner'])).toEqual([11, 11, 2]);
-      expect(warnings).toMatchObject([
-        [expect.any(String), { code: 'QUORATE_NESTED_TRANSACTION' }],
-      ]);
+  test('fails together with its transaction or update, even if its error is dropped', () =>
+    play(async ({ kv }) => {
+      for (const [method, remedy, write] of WRITES) {
+        const refusal = {
+          ...INVALID,
+          message: expect.stringMatching(`^${method}: was called inside .*${remedy}`),
+        };
+        const writes: Promise<unknown>[] = [];
+        const start = () => void writes.push(write(kv).catch((error: unknown) => error));
+        const transaction = kv.transaction(async (tx) => {
+          await increment('n')(tx);
+          start();
+          start();
+        });
+        await expect(transaction).rejects.toMatchObject(refusal);
+        await expect(kv.atomic('n', () => (start(), 1))).rejects.toMatchObject(refusal);
+        expect(await Promise.all(writes)).toMatchObject([refusal, refusal, refusal]);
+      }
+      expect(await kv.count('')).toBe(0);
     }));
 
-  test('does not warn if it starts after the callback has returned', () =>
-    play(async ({ kv, sim }) => {
-      const [later] = await kv.transaction(() => [
-        sim.sleep(10).then(() => kv.transaction(increment('n'))),
-      ]);
-      await kv.transaction(() => later);
-      expect(warnings).toEqual([]);
-    }));
-
-  test.each<[string, (kv: Kv<number>) => Promise<unknown>]>([
-    ['a transaction', (kv) => kv.transaction(increment('n'))],
-    ['a conditional transaction', (kv) => kv.transaction().put('settings', 1).commit()],
-    ['atomic in another callback', (kv) => kv.transaction(() => kv.atomic('n', () => 1))],
-  ])('fails if it would wait for the outer transaction: %s', (_name, inner) =>
-    play(async ({ kv, withRerun }) => {
-      await expect(withRerun('n', () => inner(kv))).rejects.toMatchObject(DEADLOCK);
-      expect(await kv.getMany(['n', 'settings'])).toEqual([10, undefined]);
-    }),
-  );
-
-  test("fails if two callbacks would wait for each other's keys", () =>
+  test('fails in a second run too, and on another connection', () =>
     play(async ({ kv, sim, withRerun }) => {
-      let reruns = 0;
-      const cross = (own: string, other: string) =>
-        withRerun(own, async () => {
-          reruns++;
-          await sim.until(() => reruns >= 2);
-          await kv.atomic(other, (n) => n);
-        }).catch((error) => error);
-      const results = await Promise.all([cross('a', 'b'), cross('b', 'a')]);
-      expect(results.filter(Boolean)).toMatchObject([DEADLOCK]);
+      const other = await sim.connect();
+      await expect(withRerun('n', () => other.put('k', '1'))).rejects.toThrow('Use tx.put');
+      expect(await kv.getMany(['n', 'k'])).toEqual([10, undefined]);
+    }));
+
+  test('is no obstacle to reads through kv', () =>
+    play(async ({ kv }) => {
+      await kv.put('k', 1);
+      const read = () =>
+        Promise.all([kv.get('k'), kv.batch([{ type: 'get', key: 'k' }]), kv.snapshot(['k'])]);
+      expect(await kv.transaction(read)).toMatchObject([1, [{ ok: true }], [{ value: 1 }]]);
+    }));
+
+  test('succeeds once the callback has returned, or through kv.outside', () =>
+    play(async ({ kv, sim }) => {
+      const [later] = await kv.transaction(async (tx) => {
+        await kv.outside(() => sim.sleep(10).then(() => kv.counter('runs').add()));
+        tx.put('paid', 1);
+        return [sim.sleep(10).then(() => kv.put('later', 1))];
+      });
+      await later;
+      expect(await kv.getMany(['runs', 'paid', 'later'])).toEqual([1, 1, 1]);
+    }));
+
+  test('succeeds in the handler of a worker that the callback has started', () =>
+    play(async ({ kv, sim }) => {
+      await kv.queue('q').add(1);
+      let isHandled = false;
+      const worker = await kv.transaction(async () => {
+        const started = kv.queue('q').work(async () => {
+          await kv.put('handled', 1);
+          isHandled = true;
+        });
+        await sim.until(() => isHandled);
+        return started;
+      });
+      await worker.stop();
+      expect(await kv.get('handled')).toBe(1);
     }));
 });
 

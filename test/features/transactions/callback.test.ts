@@ -123,7 +123,7 @@ describe('a transaction', () => {
       const seen: unknown[] = [];
       await kv.transaction(async (tx) => {
         seen.push(await tx.get('rival'));
-        if (seen.length === 1) await other.put('rival', 1);
+        if (seen.length === 1) await kv.outside(() => other.put('rival', 1));
         if (seen.at(-1) === undefined) tx.put('winner', 1);
       });
       expect([seen, await kv.get('winner')]).toEqual([[undefined, 1], undefined]);
@@ -136,13 +136,12 @@ describe('a transaction', () => {
       scene(async (kv, sim) => {
         const other = await connectForNumbers(sim);
         await other.atomic(['a', 'b'], () => [10, 0]);
-        using _ = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
         // Another client moves 10 between the two reads of the first run, which so sees a total of
         // 20.
         const totals: number[] = [];
         const total = await kv.transaction(async (tx) => {
           const a = (await tx.get('a')) ?? 0;
-          if (totals.length === 0) await other.atomic(['a', 'b'], () => [0, 10]);
+          if (totals.length === 0) await kv.outside(() => other.atomic(['a', 'b'], () => [0, 10]));
           totals.push(a + ((await tx.get('b')) ?? 0));
           if (ending === 'throws' && totals.at(-1) !== 10) throw new Error('money has appeared');
           return totals.at(-1);
@@ -400,7 +399,7 @@ describe('on a hot key', () => {
         await kv.transaction(async (tx) => {
           await body(tx, ++runs);
           // Makes the first run conflict, also if it has used only `n`.
-          if (runs === 1) await kv.put('n', 5);
+          if (runs === 1) await kv.outside(() => kv.put('n', 5));
           await sim.sleep(40);
         });
         isDone = true;

@@ -1,13 +1,16 @@
 import fc from 'fast-check';
 import { applyUpdate } from '../../../src/client/transactions/updates/apply-update.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
-import { KvError, type Codec } from '../../../src/index.js';
+import { DELETE, KvError, type Codec } from '../../../src/index.js';
 
 // oxlint-disable-next-line typescript/no-explicit-any
 export type Loose = any;
 type Texts = (string | undefined)[];
 
-/** Runs the callback of `atomic` without a cluster. Returns the new texts and the call's result. */
+/**
+ * Runs the callback of `atomic` without a cluster. Undefined deletes a key. Returns the new
+ * texts and the call's result.
+ */
 export function updateTexts(
   stored: Texts,
   codec: Codec<Loose>,
@@ -19,7 +22,12 @@ export function updateTexts(
     stored: text === undefined ? undefined : { value: Buffer.from(text) },
   }));
   const settings = { limits: DEFAULT_LIMITS };
-  const { values, writes } = applyUpdate(settings, current, (old) => update(...old), {});
+  const { values, writes } = applyUpdate(
+    settings,
+    current,
+    (old) => update(...old).map((value) => (value === undefined ? DELETE : value)),
+    { keepTtl: true },
+  );
   const texts = writes.map((write, index) => {
     if (write === undefined) return stored[index];
     return write.kind === 'put' ? Buffer.from(write.value).toString() : undefined;

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import {
   compareVersions,
   CONSISTENCY_LEVELS,
+  DELETE,
   formatVersion,
   isConsistency,
   parseVersion,
@@ -189,7 +190,7 @@ export async function conditionalWrites(kv: Kv): Promise<void> {
   assert.ok(!lost.swapped && lost.found?.value === 'b');
   const what = await kv.outcome(lost.requestId);
   assert.ok(what.result === 'lost' && what.version !== undefined);
-  assert.ok((await kv.cas(key, { expect: { value: 'b' } }, undefined)).swapped);
+  assert.ok((await kv.cas(key, { expect: { value: 'b' } }, DELETE)).swapped);
   assert.equal(await kv.get(key, { consistency: 'LINEARIZABLE' }), undefined);
 
   const patience: Q.AtomicOptions = { timeoutMs: 10_000, signal, ttlMs: HOUR_MS };

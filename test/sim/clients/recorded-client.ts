@@ -7,6 +7,7 @@ import { formatVersion, parseVersion, type Version } from '../../../src/core/rec
 import type { FoundEntry } from './history.js';
 import { ClientWitness, type Draft, type Ended, type Recorder } from './recorder.js';
 import type { Stream } from '../world/seed.js';
+import { DELETE } from '../../../src/index.js';
 
 /** The options of an operation. */
 export interface Ask {
@@ -145,7 +146,7 @@ export abstract class RecordedClient {
     await this.perform(draft, () =>
       this.#orAsked(async () => {
         const expect = expectOf(expected, changed);
-        const result = await this.connected().cas(key, { ...options, expect }, value);
+        const result = await this.connected().cas(key, { ...options, expect }, value ?? DELETE);
         if (result.swapped) {
           found = value;
           return { status: 'ok', swapped: true };

@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { statSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { KvError, type Kv } from '../../../src/index.js';
+import { DELETE, KvError, type Kv } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
 import { kvctl } from '../../support/kvctl.js';
 import { untilState } from '../../support/readiness.js';
@@ -100,7 +100,7 @@ test('a disk that another program has filled serves reads over a restart, and is
   const refused = await failureOf(kv.put('new', randomBytes(10)));
   expect(refused).toBeInstanceOf(KvError);
   expect(refused).toMatchObject(DISK_FULL_ERROR);
-  await kv.atomic(['key/0', 'key/1'], () => [undefined, undefined]);
+  await kv.atomic(['key/0', 'key/1'], () => [DELETE, DELETE]);
   expect(await kv.count('key/')).toBe(26);
   await kv.deletePrefix('key/');
   await untilWritable(kv);

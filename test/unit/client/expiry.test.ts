@@ -8,6 +8,7 @@ import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { FakeCluster } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
+import { DELETE } from '../../../src/index.js';
 
 function recordsSent(cluster: FakeCluster): RecordFields[] {
   return cluster.sent
@@ -146,23 +147,9 @@ describe('a value that expires and is changed in place', () => {
     expect(await runUntilResolved(cluster, touch)).toMatchObject({ value: '5', changed: true });
     expect(await readExpiry()).toBeGreaterThanOrEqual((expiresAtMs ?? 0) + 1_000);
     // With ttlMs, the callback can still delete the key, and an absent key stays unchanged.
-    const removed = kv.atomic('n', () => undefined, { ttlMs: 1_000 });
+    const removed = kv.atomic('n', () => DELETE, { ttlMs: 1_000 });
     expect(await runUntilResolved(cluster, removed)).toMatchObject({ changed: true });
     const absent = kv.atomic('n', (value) => value, { ttlMs: 1_000 });
     expect(await runUntilResolved(cluster, absent)).toMatchObject({ changed: false });
-  });
-
-  test('loses its expiry only if an atomic without ttlMs changes the value', async () => {
-    const { cluster, kv, expiresAtMs, readExpiry } = await createExpiringKey();
-    await runUntilResolved(
-      cluster,
-      kv.atomic('n', (value) => value),
-    );
-    expect(await readExpiry()).toBe(expiresAtMs);
-    await runUntilResolved(
-      cluster,
-      kv.atomic('n', (value) => `${value}0`),
-    );
-    expect(await readExpiry()).toBeUndefined();
   });
 });

@@ -18,6 +18,7 @@ import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
+import { DELETE } from '../../../src/index.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
@@ -181,7 +182,7 @@ describe('a compare-and-set', () => {
     const cluster = new FakeCluster();
     const kv = await cluster.connect();
     const cas = (options: Parameters<typeof kv.cas>[1], next?: string) =>
-      runUntilResolved(cluster, kv.cas('k', options, next));
+      runUntilResolved(cluster, kv.cas('k', options, next ?? DELETE));
     const first = await cas({ expect: 'absent' }, 'a');
     expect(first).toMatchObject({ swapped: true });
     const lost = await cas({ expect: 'absent' }, 'b');

@@ -54,14 +54,12 @@ describe('atomic', () => {
     }
   });
 
-  test('removes the expiry if the callback returns an equal new object, but not if it returns its argument', async () => {
+  test('writes nothing if the callback returns an equal new object, although the key expires', async () => {
     const kv = accounts(newNamespace());
     const { expiresAtMs } = await kv.put('a', { balance: 1 }, { ttlMs: 3_600_000 });
     await kv.atomic('a', (current) => current);
-    expect((await kv.atomic('a', () => ({ balance: 1 }), { keepTtl: true })).changed).toBe(false);
+    expect((await kv.atomic('a', () => ({ balance: 1 }))).changed).toBe(false);
     expect((await kv.getEntry('a'))?.expiresAtMs).toBe(expiresAtMs);
-    expect((await kv.atomic('a', () => ({ balance: 1 }))).changed).toBe(true);
-    expect((await kv.getEntry('a'))?.expiresAtMs).toBeUndefined();
   });
 
   test.each<[string, (kv: Kv<string>, value: string) => Promise<unknown>]>([

@@ -1,6 +1,7 @@
 import { invalidArgument } from '../../../core/errors.js';
 import { checkNoExtra } from '../unknown-options.js';
 import { isThenable, jsonCodec, markAsJson, typeOf, type Codec } from './codec.js';
+import type { AsJson } from './as-json.js';
 
 /**
  * The subset of Standard Schema (https://standardschema.dev) that the SDK uses. Libraries such as
@@ -28,10 +29,12 @@ const MAX_LISTED_ISSUES = 3;
 /**
  * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.
  *
- * Without a schema, values are not validated at runtime. With a schema, reads return the schema's
- * output, and a write is rejected if the value would fail validation when read back.
+ * Without a schema, values are not validated at runtime, and a `Date` is read as its ISO text. With
+ * a schema, reads return the schema's output, and a write is rejected if the value would fail
+ * validation when read back.
  */
-export function json<V>(schema?: StandardSchema<V>): Codec<V>;
+export function json<V>(schema: StandardSchema<V>): Codec<V>;
+export function json<V>(schema?: StandardSchema<V>): Codec<AsJson<V>>;
 export function json<V>(schema?: StandardSchema<V>, extra?: unknown): Codec<V> {
   checkNoExtra('json', extra);
   if (schema === undefined) return jsonCodec as Codec<V>;

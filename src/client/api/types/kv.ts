@@ -1,5 +1,6 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 import type { Codec, JsonCodec } from '../codecs/codec.js';
+import type { DELETE } from '../delete.js';
 import type {
   Key,
   ReadOptions,
@@ -22,6 +23,7 @@ import type {
   Election,
   Lock,
   LockOptions,
+  UpdateResult,
   RequestOutcome,
   Updated,
 } from './linearizable.js';
@@ -39,12 +41,14 @@ import type { Saga, SagaOptions, SagaStep } from './sagas.js';
 import type {
   AtomicTogetherOptions,
   KeyIn,
+  UpdateResultsOf,
   Transaction,
   TransactionCallback,
   TransactionOptions,
   UpdatedTogether,
   ValuesOf,
 } from './transactions.js';
+import type { AsJson } from '../codecs/as-json.js';
 
 /**
  * A client for the replicated key-value store.
@@ -87,20 +91,21 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   delete(key: Key, options?: WriteOptions): Promise<Written>;
   /**
    * Compare-and-set: writes `next` if the key matches `options.expect`, or deletes the key if
-   * `next` is undefined. The comparison and the write are atomic with respect to other LINEARIZABLE
-   * operations.
+   * `next` is {@link DELETE}. The comparison and the write are atomic with respect to other
+   * LINEARIZABLE operations. Like `put`, it replaces the expiry, unless you pass `keepTtl`.
    *
    * On a mismatch, resolves with `swapped: false` and the current entry.
    * @throws REFUSED, with the outcome `unknown`, if a retry arrives after a hot key has dropped the
    * request from its history.
    */
-  cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>>;
+  cas(key: Key, options: CasOptions<V>, next: V | typeof DELETE): Promise<CasResult<V>>;
   /**
    * Runs `callback` as a strictly serializable transaction, and returns its result. The writes that
    * it makes through `tx` commit atomically, and at most once. If it throws, nothing is written.
    *
    * If a key that it read changes before the commit, `callback` runs again, so it must not have
-   * side effects. You get a result or an exception only from a run whose reads were consistent.
+   * side effects. A write through a Kv, a queue or a stream fails, and so does the transaction; see
+   * {@link Kv.outside}. You get a result or an exception only from a run whose reads were consistent.
    *
    * If the response to a commit is lost, the SDK asks the cluster for the outcome. This can take up
    * to one second beyond `timeoutMs`. An error has the outcome `unknown` only if the cluster could
@@ -111,18 +116,29 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   transaction<T>(callback: TransactionCallback<V, T>, options?: TransactionOptions): Promise<T>;
   /** Creates a conditional transaction, which applies its changes once if its checks pass. */
   transaction(): Transaction<V>;
+  /**
+   * Calls `work` as if no callback of a transaction or an update were running, and returns its
+   * result. `work` and whatever it starts may then write. Those writes do not commit with the
+   * callback's, and are repeated if it runs again.
+   */
+  outside<T>(work: () => T): T;
   /** Reads up to 32 keys at a single point in time during the call. Missing keys are undefined. */
   snapshot(keys: readonly Key[], options?: TransactionOptions): Promise<(Entry<V> | undefined)[]>;
   /** Defines a saga. Its runs are stored under `saga/NAME/`, with their inputs as JSON. */
-  saga<I>(name: string, steps: readonly SagaStep<I, V>[], options?: SagaOptions): Saga<I>;
+  saga<I>(
+    name: string,
+    steps: readonly SagaStep<AsJson<I>, V>[],
+    options?: SagaOptions,
+  ): Saga<AsJson<I>>;
   /**
    * Updates up to 32 keys in one transaction, with the same rules as single-key `atomic`. `update`
    * receives a consistent snapshot and returns one value per key. A key whose value is unchanged is
-   * checked but not written. `ttlMs` applies to **all** keys.
+   * checked but not written. `ttlMs` applies to all keys, so the call fails if it would make a
+   * permanent key expire that `update` only reads.
    */
   atomic(
     keys: readonly Key[],
-    update: (current: (V | undefined)[]) => readonly (V | undefined)[],
+    update: (current: (V | undefined)[]) => readonly UpdateResult<V>[],
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
   /**
@@ -131,7 +147,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    */
   atomic<const Keys extends readonly (Key | KeyIn<unknown>)[]>(
     keys: Keys,
-    update: (current: ValuesOf<Keys, V>) => Readonly<ValuesOf<Keys, V>>,
+    update: (current: ValuesOf<Keys, V>) => UpdateResultsOf<Keys, V>,
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V, ValuesOf<Keys, V>>>;
   /**
@@ -140,12 +156,12 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * calls on one connection are coalesced into one write.
    *
    * `update` may run several times, so it must not have side effects. It receives undefined if the
-   * key does not exist. It can modify its argument, but must return it: **returning nothing deletes
-   * the key**.
+   * key does not exist. It can modify its argument, but must return it. To delete the key, return
+   * {@link DELETE}. Returning undefined fails the call, unless the key does not exist.
    *
    * JSON fields that `update` leaves alone keep their stored values, even if the schema converts or
-   * omits them. Nothing is written if the value and the expiry are unchanged. `ttlMs` sets a new
-   * expiry, and returning a new object removes the expiry unless `keepTtl` is set.
+   * omits them. Nothing is written if the value and the expiry are unchanged. The key keeps its
+   * expiry, unless `ttlMs` sets a new one or `keepTtl: false` removes it.
    *
    * If the response to the write is lost, the SDK asks the cluster for the outcome. This can take
    * up to one second beyond `timeoutMs`.
@@ -155,7 +171,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    */
   atomic(
     key: Key,
-    update: (current: V | undefined) => V | undefined,
+    update: (current: V | undefined) => UpdateResult<V>,
     options?: AtomicOptions,
   ): Promise<Updated<V>>;
   /**

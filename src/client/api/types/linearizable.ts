@@ -3,6 +3,7 @@
 
 import type { Receipt } from '../../../core/quorums/receipt.js';
 import type { Version } from '../../../core/records/version.js';
+import type { DELETE } from '../delete.js';
 import type { Entry, PutOptions } from './options.js';
 
 /** The condition of a compare-and-set. */
@@ -12,7 +13,9 @@ export type Expect<V> =
    * detects a value that was changed and then changed back.
    */
   | { readonly version: Version }
-  /** Matches a value by comparing its encoded bytes. */
+  /**
+   * Matches if a read would return this value. The spacing and field order of JSON do not count.
+   */
   | { readonly value: V }
   /** Matches a key that does not exist or has expired. */
   | 'absent';
@@ -20,6 +23,11 @@ export type Expect<V> =
 export interface CasOptions<V> extends Omit<PutOptions, 'consistency' | 'zone'> {
   /** The condition that the key must meet for the write to happen. */
   readonly expect: Expect<V>;
+  /**
+   * Preserves the current expiry, which takes a second request. `ttlMs` or `expiresAtMs` then
+   * applies only if there is none. Default: false.
+   */
+  readonly keepTtl?: boolean | undefined;
 }
 
 /** The result of a compare-and-set. */
@@ -45,13 +53,22 @@ export type CasResult<V> =
     };
 
 /**
+ * What an update returns for a key: its new value, or {@link DELETE}. Undefined leaves an absent key
+ * absent, and is an error for a key that exists.
+ */
+export type UpdateResult<V> = V | typeof DELETE | undefined;
+
+/**
  * Options for {@link Kv.atomic}. `timeoutMs` is the total time for all attempts.
  *
- * `ttlMs` restarts the time to live even if the value is unchanged. Without `ttlMs` or `keepTtl`,
- * changing a value removes its expiry.
+ * `ttlMs` restarts the time to live even if the value is unchanged. Without it, the key keeps its
+ * expiry.
  */
 export interface AtomicOptions extends Pick<PutOptions, 'timeoutMs' | 'signal' | 'ttlMs'> {
-  /** Preserves the current expiry. `ttlMs` then applies only if there is none. Default: false. */
+  /**
+   * With true, `ttlMs` applies only if the key has no expiry. With false, the current expiry is
+   * removed. Default: true, unless you pass `ttlMs`.
+   */
   readonly keepTtl?: boolean | undefined;
 }
 

@@ -15,6 +15,7 @@ import type { StandardSchema } from '../codecs/json.js';
 import type { MergingCounter, MergingMap, MergingSet } from './crdts.js';
 import type { Queue } from './queues.js';
 import type { Stream, StreamSet } from './streams.js';
+import type { AsJson } from '../codecs/as-json.js';
 
 /**
  * The methods of a Kv that are built on its other methods. A `name` is any text without `#`. Jobs,
@@ -44,19 +45,31 @@ export interface Patterns<V> {
   /** Starts a read-your-writes session, or resumes one from its token. */
   session(options?: string | SessionOptions): KvSession<V>;
   /** Returns the job queue stored under `queue/NAME/`. */
-  queue<T = unknown>(name: string, options: SchemaOptions<T> | undefined): Queue<T>;
-  queue<T = unknown>(name: string): Queue<T>;
+  queue<T = unknown>(
+    name: string,
+    options: { readonly schema: StandardSchema<T> },
+  ): Queue<T, AsJson<T>>;
+  queue<T = unknown>(name: string, options: SchemaOptions<T> | undefined): Queue<AsJson<T>>;
+  queue<T = unknown>(name: string): Queue<AsJson<T>>;
   /**
    * Returns the event stream stored under `stream/NAME/`, with event type `E` and snapshot type
    * `S`.
    */
   stream<E = unknown, S = unknown>(
     name: string,
+    options: { readonly schema: StandardSchema<E> },
+  ): Stream<E, AsJson<S>, V>;
+  stream<E = unknown, S = unknown>(
+    name: string,
     options: SchemaOptions<E> | undefined,
-  ): Stream<E, S, V>;
-  stream<E = unknown, S = unknown>(name: string): Stream<E, S, V>;
+  ): Stream<AsJson<E>, AsJson<S>, V>;
+  stream<E = unknown, S = unknown>(name: string): Stream<AsJson<E>, AsJson<S>, V>;
   /** Returns the event streams whose names start with `prefix`, including future ones. */
-  streams<E = unknown>(prefix: string, options?: SchemaOptions<E>): StreamSet<E, V>;
+  streams<E = unknown>(
+    prefix: string,
+    options: { readonly schema: StandardSchema<E> },
+  ): StreamSet<E, V>;
+  streams<E = unknown>(prefix: string, options?: SchemaOptions<E>): StreamSet<AsJson<E>, V>;
   /**
    * Returns the CRDT counter stored under `counter/NAME/`. At ONE, it accepts updates on both sides
    * of a network partition.
@@ -71,7 +84,7 @@ export interface Patterns<V> {
    * Returns the CRDT map stored under `map/NAME/`. At ONE, it accepts updates on both sides of a
    * network partition.
    */
-  mergingMap<T = unknown>(name: string, defaults?: KvDefaults): MergingMap<T>;
+  mergingMap<T = unknown>(name: string, defaults?: KvDefaults): MergingMap<AsJson<T>>;
 }
 
 export interface SchemaOptions<T> {

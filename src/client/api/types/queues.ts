@@ -2,9 +2,10 @@
 
 /**
  * A job queue with at-least-once delivery. Jobs start roughly in order of their due time, and stay
- * in the queue until a handler succeeds or they become dead letters.
+ * in the queue until a handler succeeds or they become dead letters. `Stored` is the type of a
+ * job's data before the schema has converted it.
  */
-export interface Queue<T> {
+export interface Queue<T, Stored = T> {
   /**
    * Adds a job, and returns its ID once a majority of replicas has stored it on disk.
    * @throws NOT_SUPPORTED if you pass an `id` before the cluster upgrade is finalized.
@@ -24,7 +25,7 @@ export interface Queue<T> {
    * Lists the jobs that had run out of attempts when the iteration began. They are kept until you
    * retry or remove them.
    */
-  deadLetters(): AsyncIterable<DeadLetter<T>>;
+  deadLetters(): AsyncIterable<DeadLetter<Stored>>;
   /**
    * Atomically replaces a dead letter with a new job, and returns the job's ID. Returns undefined
    * if the dead letter does not exist or has no data.
@@ -149,8 +150,8 @@ export interface QueueStats {
 export interface DeadLetter<T> {
   readonly id: string;
   /**
-   * The job's data. Missing if the stored job was unreadable, in which case `error` says where to
-   * find the raw value.
+   * The job's data as it is stored, without the schema. Missing if the stored job was unreadable,
+   * in which case `error` says where to find the raw value.
    */
   readonly data: T;
   readonly attempts: number;

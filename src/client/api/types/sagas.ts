@@ -2,6 +2,7 @@
 // completed or all undone. A run is one execution of a saga.
 
 import { recognizeInAllCopies } from '../../../core/realms.js';
+import type { AtomicOptions, UpdateResult } from './linearizable.js';
 import type { Key } from './options.js';
 import type { KvOf, Lifetime, TransactionWrites } from './transactions.js';
 
@@ -25,7 +26,11 @@ export interface SagaChanges<V> extends TransactionWrites<V> {
   /**
    * Updates a key like `kv.atomic`. `update` may run several times. If it throws, the step fails.
    */
-  update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void;
+  update(
+    key: Key,
+    update: (current: V | undefined) => UpdateResult<V>,
+    options?: Lifetime & Pick<AtomicOptions, 'keepTtl'>,
+  ): void;
 }
 
 export interface SagaContext<I, V> {

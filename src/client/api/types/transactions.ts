@@ -2,7 +2,7 @@
 // transaction, `kv.snapshot`, and `kv.atomic` with several keys.
 
 import type { Version } from '../../../core/records/version.js';
-import type { AtomicOptions, Expect } from './linearizable.js';
+import type { AtomicOptions, Expect, UpdateResult } from './linearizable.js';
 import type { Entry, Key, PutOptions } from './options.js';
 import type { AddOptions, Queue } from './queues.js';
 
@@ -37,6 +37,11 @@ export type ValuesOf<Keys extends readonly unknown[], V> = {
   -readonly [At in keyof Keys]: ValueOf<Keys[At], V> | undefined;
 };
 
+/** What an update returns for a list of keys. */
+export type UpdateResultsOf<Keys extends readonly unknown[], V> = {
+  readonly [At in keyof Keys]: UpdateResult<ValueOf<Keys[At], V>>;
+};
+
 /** The value type for one key: the type of its Kv for a pair, or `V` for a bare key. */
 export type ValueOf<K, V> = K extends KeyIn<infer T> ? T : V;
 
@@ -54,7 +59,7 @@ export interface TransactionWrites<V> {
   /** Deletes a key at the commit. */
   delete(key: Key): void;
   /** Adds a job at the commit. Counts as one key, or two if the job has an `id`. */
-  add<T>(queue: Queue<T>, data: T, options?: AddOptions): void;
+  add<T>(queue: Queue<T, unknown>, data: T, options?: AddOptions): void;
   /** Appends events to a stream at the commit. Counts as one key. */
   append<E>(stream: StreamOf<E>, events: readonly E[]): void;
 }
@@ -123,7 +128,7 @@ export interface Transaction<V, Found = V> {
   /** Deletes a key when the transaction commits. */
   delete(key: Key): this;
   /** Adds a job when the transaction commits. Counts as one key, or two if the job has an `id`. */
-  add<T>(queue: Queue<T>, data: T, options?: AddOptions): this;
+  add<T>(queue: Queue<T, unknown>, data: T, options?: AddOptions): this;
   /** Appends events when the transaction commits. `expected` acts as a check. Counts as one key. */
   append<E>(stream: StreamOf<E>, events: readonly E[], options?: TransactionAppendOptions): this;
   /**

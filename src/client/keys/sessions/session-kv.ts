@@ -33,6 +33,7 @@ import {
   checkNothingAfter,
   checkNoExtra,
 } from '../../api/unknown-options.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 const SESSION_OPTIONS = listOptions<SessionOptions>()(['token', 'maxStaleMs']);
 const SESSION_GET_OPTIONS = listOptions<SessionReadOptions>()([
@@ -118,6 +119,7 @@ export class SessionKv<V> implements KvSession<V> {
 
   async put(key: Key, value: V, options?: PutOptions, extra?: unknown): Promise<Written> {
     checkNothingAfter('session.put', extra);
+    checkOutsideCallback('session.put');
     // Copy the value now, because the caller may modify it while the write waits for an eviction.
     const bytes = new Uint8Array(encodeValue(this.#view.codec, value));
     return this.#write(key, options, (unprefixedKey) =>
@@ -127,6 +129,7 @@ export class SessionKv<V> implements KvSession<V> {
 
   async delete(key: Key, options?: WriteOptions, extra?: unknown): Promise<Written> {
     checkNothingAfter('session.delete', extra);
+    checkOutsideCallback('session.delete');
     return this.#write(key, options, (unprefixedKey) => this.#kv.delete(unprefixedKey, options));
   }
 

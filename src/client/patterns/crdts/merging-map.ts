@@ -1,5 +1,4 @@
-import { encodeText } from '../../api/codecs/codec.js';
-import { json } from '../../api/codecs/json.js';
+import { encodeText, jsonCodec, type Codec } from '../../api/codecs/codec.js';
 import { toPartialFailure } from '../../api/failures.js';
 import type { Entry } from '../../api/types/options.js';
 import { cloneJson } from '../../api/entry.js';
@@ -14,7 +13,7 @@ import type { MergingMap, MergingSet } from '../../api/types/crdts.js';
  * it keeps the keys of both sides, except those that either side has deleted.
  */
 export function createMergingMap<T>(context: PatternContext): MergingMap<T> {
-  const kv = context.kv.withCodec(json<T>());
+  const kv = context.kv.withCodec(jsonCodec as Codec<T>);
   const { connection } = context;
   const observe = (prefix?: string): Promise<Entry<T>[]> => readFields(kv, prefix);
   const remove = (observed: readonly Entry<unknown>[]) =>

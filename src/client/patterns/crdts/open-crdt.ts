@@ -8,9 +8,11 @@ import {
   createPatternContext,
   allowContextWhileClosing,
 } from '../pattern-context.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 /** For each method of Kv, the first segment of its keys, as in `counter/NAME/`. */
 const KINDS = { mergingCounter: 'counter', mergingSet: 'set', mergingMap: 'map' };
+const WRITES = new Set(['add', 'set', 'delete']);
 
 /**
  * Builds an object of async methods that take no options, and wraps each method so that `close`
@@ -32,6 +34,7 @@ export function openCrdt<T extends object>(
       async (...args: unknown[]) => {
         // `args[method.length]` is the first argument beyond the method's parameters.
         checkNoExtra(`${type}.${key}`, args[method.length]);
+        if (WRITES.has(key)) checkOutsideCallback(`${type}.${key}`);
         return connection.call(() => method(...args));
       },
     ],

@@ -22,6 +22,7 @@ import type { Expect } from '../../api/types/linearizable.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
 import { Permit, KeyWindows } from '../../../core/load/window.js';
 import { CombinedSignal } from '../../../core/signals.js';
+import { DELETE } from '../../api/delete.js';
 
 /**
  * The limit on a connection's waiters in the cluster's queue for one lock. Each waiter starts with
@@ -236,7 +237,7 @@ class LeaseAcquirer {
     await this.kv.outcome(this.#unknownRequestId);
     const found = await this.kv.getEntry(key, { consistency: 'LINEARIZABLE' });
     if (found === undefined || !this.#isOwn(found)) return;
-    await this.kv.cas(key, { expect: { version: found.version } }, undefined);
+    await this.kv.cas(key, { expect: { version: found.version } }, DELETE);
   }
 
   async #tryAcquire(expect: Expect<LeaseRecord>, wasLate = false): Promise<State> {

@@ -15,6 +15,7 @@ import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from '.
 import { type Connection, perConnection } from '../../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { type LeaseAcquisition, getLeaseFairness } from './lease-fairness.js';
+import { DELETE } from '../../api/delete.js';
 
 /** The validated options of a lock or election. */
 export interface LeaseConfig {
@@ -227,7 +228,7 @@ export class Lease {
     this.#stop();
     // Nodes queue the clients that wait for a lease. `turn` is the node's signal that let this
     // holder acquire it. If others were waiting then, leave a handover record that keeps newcomers
-    // from overtaking them. Otherwise delete the key, by writing undefined.
+    // from overtaking them. Otherwise delete the key.
     const { turn, sentAtMs } = this.acquisition;
     const hasWaiters =
       turn?.hasOtherWaiters === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
@@ -236,10 +237,12 @@ export class Lease {
     let mayBeRemoved = false;
     for (;;) {
       const options = { ...(next && storageTtlOf(next)), expect: { version: this.version } };
-      const result = await this.kv.cas(this.config.key, options, next).catch((error: unknown) => {
-        if (isEvictedRequest(error) && this.#renewals.remainingMs > 0) return undefined;
-        throw error;
-      });
+      const result = await this.kv
+        .cas(this.config.key, options, next ?? DELETE)
+        .catch((error: unknown) => {
+          if (isEvictedRequest(error) && this.#renewals.remainingMs > 0) return undefined;
+          throw error;
+        });
       // The outcome is unknown. Try again, to see what the key holds now.
       if (result === undefined) {
         mayBeRemoved = true;

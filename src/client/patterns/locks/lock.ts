@@ -22,6 +22,7 @@ import type { Connection } from '../../connection/connection.js';
 import { LeaseHeldError, acquireLease } from './acquire-lease.js';
 import { observeLeaders } from './observe-leaders.js';
 import { checkOptions, listOptions, checkNothingAfter } from '../../api/unknown-options.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 const LOCK_OPTIONS = listOptions<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']);
 const TRY_LOCK_OPTIONS = listOptions<Parameters<Kv<unknown>['tryLock']>[1]>()([
@@ -124,6 +125,7 @@ export class Leases {
       name,
       async campaign(value, campaignOptions = {}, extra?: unknown) {
         checkNothingAfter('election.campaign', extra);
+        checkOutsideCallback('election.campaign');
         checkOptions('election.campaign', CAMPAIGN_OPTIONS, campaignOptions);
         encodeText('value', value);
         const { waitMs, signal } = buildLeaseConfig('election', name, campaignOptions);

@@ -5,6 +5,7 @@
 import { KvError, messageOf } from '../../../core/errors.js';
 import { HOLD_TTL_FRACTION, isEvictedRequest } from './lease.js';
 import { fencingTokenOf, storageTtlOf, type LeaseKv, type LeaseRecord } from './lease-record.js';
+import { DELETE } from '../../api/delete.js';
 
 /** A lock that the SDK does not renew. */
 export interface RemoteLock {
@@ -70,7 +71,7 @@ async function replaceOwnRecord(
   while (entry !== undefined && fencingTokenOf(entry) === token) {
     const next = replace(entry.value);
     const options = { ...(next && storageTtlOf(next)), expect: { version: entry.version } };
-    const result = await kv.cas(key, options, next).catch((cause: unknown) => {
+    const result = await kv.cas(key, options, next ?? DELETE).catch((cause: unknown) => {
       if (!isEvictedRequest(cause)) throw cause;
       // The key's deduplication table has forgotten the request, so its outcome is unknown. Unlike
       // other writes, this one is safe to repeat anyway.

@@ -26,6 +26,7 @@ import {
   type QueueKeys,
 } from './job-record.js';
 import type { Job, JobHandler } from '../../api/types/queues.js';
+import { DELETE } from '../../api/delete.js';
 
 /** The settings and signals that all attempts of one worker share. */
 export interface WorkerContext<T> extends QueueKeys<T> {
@@ -280,7 +281,7 @@ export class JobAttempt<T> {
     // the job run again. In the opposite order, it would leave the entry behind forever.
     const id = parseCustomId(this.name);
     const ttlMs = this.found.value.keepIdMs;
-    const nextIdEntry = ttlMs === undefined ? undefined : this.name;
+    const nextIdEntry = ttlMs === undefined ? DELETE : this.name;
     if (id)
       await this.#withRetries(() =>
         ids.cas(id, { expect: { value: this.name }, ttlMs }, nextIdEntry),

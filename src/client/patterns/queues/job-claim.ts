@@ -16,6 +16,7 @@ import {
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
+import { DELETE } from '../../api/delete.js';
 
 export const DEFAULT_RETRIES = 3;
 export const DEFAULT_BACKOFF_MS = 1_000;
@@ -149,7 +150,7 @@ export class JobClaim<T> {
       : await jobs.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE' });
     while (entry !== undefined && this.holds(entry.value)) {
       const [expect, next] = [{ version: entry.version }, update(entry.value)];
-      const result = await jobs.cas(this.key, { ...options, expect }, next);
+      const result = await jobs.cas(this.key, { ...options, expect }, next ?? DELETE);
       if (result.swapped) {
         this.#lastWrite = next && { bytes: this.#codec.encode(next), version: result.version };
         return entry.value;

@@ -10,6 +10,7 @@ import type { Kv } from '../../api/types/kv.js';
 import type { Connection } from '../../connection/connection.js';
 import { formatSortable } from '../pattern-context.js';
 import type { JobState } from '../../api/types/queues.js';
+import { DELETE } from '../../api/delete.js';
 
 /**
  * The namespaces of one queue. Workers of all SDK releases share these keys. A worker that rewrites
@@ -142,7 +143,7 @@ export async function moveUnreadableJob(
   try {
     await unreadable.put(key, value.value);
     await dead.put(key, { attempts: 0, error, failedAtMs: connection.stamp().wallMs });
-    await jobs.cas(key, { expect: { version } }, /* next */ undefined);
+    await jobs.cas(key, { expect: { version } }, DELETE);
   } catch (cause) {
     if (isTransient(cause)) throw cause;
     return new KvError('INVALID_ARGUMENT', `${problem}, and could not be set aside.`, { cause });

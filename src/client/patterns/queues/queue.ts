@@ -43,6 +43,7 @@ import { checkJob, JobInsert } from './job-insert.js';
 import { startWorker } from './worker.js';
 import { checkNoExtra, checkNothingAfter } from '../../api/unknown-options.js';
 import { expectVersion } from '../../requests/expect.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const ADMIN = Symbol('queue admin');
@@ -169,10 +170,12 @@ export function createJobQueue<T>(
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       checkNoExtra('queue.add', extra);
+      checkOutsideCallback('queue.add');
       return (await connection.call(() => add(createInsert(data, options)))).id;
     },
     async tryAdd(data: T, options: AddOptions, extra?: unknown) {
       checkNoExtra('queue.tryAdd', extra);
+      checkOutsideCallback('queue.tryAdd');
       return connection.call(() => add(createInsert(data, options ?? {}))) as Promise<AddResult>;
     },
     work(handler, options = {}, extra?: unknown) {
@@ -208,10 +211,12 @@ export function createJobQueue<T>(
     },
     async retry(id, extra?: unknown) {
       checkNoExtra('queue.retry', extra);
+      checkOutsideCallback('queue.retry');
       return connection.call(() => retryDeadLetter(id));
     },
     async remove(id, extra?: unknown) {
       checkNoExtra('queue.remove', extra);
+      checkOutsideCallback('queue.remove');
       return connection.call(async () => remove(id, await findKey(id)));
     },
   };

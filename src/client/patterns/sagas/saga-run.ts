@@ -47,6 +47,7 @@ import {
 } from './run-log.js';
 import { SagaAbort, type SagaStep } from '../../api/types/sagas.js';
 import { StepChanges } from './step-changes.js';
+import { DELETE } from '../../api/delete.js';
 
 /** A step's transaction also writes the run's log and lease. */
 const MAX_STEP_KEYS = MAX_TRANSACTION_KEYS - 2;
@@ -181,7 +182,8 @@ export class SagaRun<I, V> {
   /** Replaces the lease if this process still holds it. Undefined deletes it. */
   async #replaceLease(next: Uint8Array | undefined, options?: RenewalRequest): Promise<boolean> {
     const expect = { value: this.#lease };
-    return (await this.saga.heldLeases.cas(this.id, { ...options, expect }, next)).swapped;
+    return (await this.saga.heldLeases.cas(this.id, { ...options, expect }, next ?? DELETE))
+      .swapped;
   }
 
   /**

@@ -27,6 +27,7 @@ import {
   listOptions,
   checkNothingAfter,
 } from '../../api/unknown-options.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 const SAGA_OPTIONS = listOptions<SagaOptions>()([
   'retries',
@@ -94,6 +95,7 @@ export function createSaga<I, V>(
   return {
     async run(id, input, runOptions = {}, extra?: unknown) {
       checkNothingAfter('saga.run', extra);
+      checkOutsideCallback('saga.run');
       checkNames('saga.run', SAGA_RUN_OPTIONS, runOptions);
       const { signal } = runOptions;
       checkId(id);

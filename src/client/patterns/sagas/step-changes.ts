@@ -7,6 +7,7 @@ import {
   type ItemWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
+import { checkFunction } from '../../api/checks.js';
 import { checkSynchronous } from '../../api/codecs/codec.js';
 import type { Key } from '../../api/types/options.js';
 import type { AddOptions, Queue } from '../../api/types/queues.js';
@@ -15,11 +16,20 @@ import { LIFETIME_OPTIONS, encodePut } from '../../transactions/arguments.js';
 import { createInsert, type PatternInsert } from '../../transactions/inserts.js';
 import type { KeyValues } from '../../transactions/coalescing/draft.js';
 import type { KvOf, Lifetime, StreamOf } from '../../api/types/transactions.js';
-import { applyUpdate } from '../../transactions/updates/apply-update.js';
-import { parseLifetime } from '../../requests/request-plan.js';
+import { applyUpdate, parseUpdateOptions } from '../../transactions/updates/apply-update.js';
+import type { UpdateResult } from '../../api/types/linearizable.js';
 import type { SagaChanges } from '../../api/types/sagas.js';
-import { checkOptions, checkNoExtra, checkNothingAfter } from '../../api/unknown-options.js';
+import {
+  checkOptions,
+  checkNoExtra,
+  checkNothingAfter,
+  LIFETIME,
+  listOptions,
+} from '../../api/unknown-options.js';
 import { toLatin1 } from '../../../core/bytes.js';
+
+type UpdateOptions = Parameters<SagaChanges<unknown>['update']>[2];
+const UPDATE_OPTIONS = listOptions<UpdateOptions>()([...LIFETIME, 'keepTtl']);
 
 /** Computes a key's write from its current value. Returns undefined to leave the key unchanged. */
 type KeyUpdate = (current: ValueWithExpiry | undefined) => ItemWrite | undefined;
@@ -64,11 +74,18 @@ export class StepChanges<V> implements SagaChanges<V> {
     this.#addChange(key, () => ({ kind: 'delete' }));
   }
 
-  update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
-    checkOptions('tx.update', LIFETIME_OPTIONS, options);
+  update(
+    key: Key,
+    update: (current: V | undefined) => UpdateResult<V>,
+    options?: UpdateOptions,
+    extra?: unknown,
+  ): void {
+    checkNothingAfter('tx.update', extra);
+    checkFunction('update', update);
+    checkOptions('tx.update', UPDATE_OPTIONS, options);
     const { connection, codec } = this.#view;
     const stored = this.#view.storedKey(key);
-    const lifetime = parseLifetime(options ?? {});
+    const lifetime = parseUpdateOptions(options ?? {});
     const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
     this.#addChange(key, (current) => {
       const values = [{ codec, key: stored, stored: current }];
@@ -76,7 +93,7 @@ export class StepChanges<V> implements SagaChanges<V> {
     });
   }
 
-  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}, extra?: unknown): void {
+  add<T>(queue: Queue<T, unknown>, data: T, options: AddOptions = {}, extra?: unknown): void {
     checkNothingAfter('tx.add', extra);
     this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'queue', queue, data, options));
   }

@@ -25,6 +25,7 @@ import { formatSortable } from '../pattern-context.js';
 import { TRIM_POINT_KEY, SNAPSHOT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
 import { isLaterLife, PLACEHOLDER, type Commit } from './commit.js';
 import { DeletionPermit } from './deletion-permit.js';
+import { DELETE } from '../../api/delete.js';
 
 /** How many commits one step deletes. Replicas exchange their values, which can be large. */
 const STEP_COMMITS = 64;
@@ -34,7 +35,7 @@ const STEP_COMMITS = 64;
  * snapshot.
  */
 const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
-const DELETE: ItemWrite = { kind: 'delete' };
+const DELETE_WRITE: ItemWrite = { kind: 'delete' };
 
 export class Deletion {
   /**
@@ -85,9 +86,10 @@ export class Deletion {
     const range = { prefix: 'consumer/', limit: STEP_CHECKPOINTS };
     const checkpoints = await listKeys(permit, log.keys, range);
     const others = [TRIM_POINT_KEY, SNAPSHOT_KEY, ...checkpoints.map(({ key }) => key)];
-    const items = others.map((key) => blindWrite(log.keys, key, DELETE));
-    if (last && last.start > 0) items.push(blindWrite(log.commits, formatSortable(0), DELETE));
-    if (!(await this.#commitIfLast(permit, last, DELETE, items))) return true;
+    const items = others.map((key) => blindWrite(log.keys, key, DELETE_WRITE));
+    if (last && last.start > 0)
+      items.push(blindWrite(log.commits, formatSortable(0), DELETE_WRITE));
+    if (!(await this.#commitIfLast(permit, last, DELETE_WRITE, items))) return true;
     this.#target = { last: undefined };
     // There may be more checkpoints, or a consumer may have created one since the scan.
     return (await listKeys(permit, log.keys, range)).length === 0;
@@ -116,7 +118,7 @@ export class Deletion {
         const next = left.splice(0, permit.maxRequests);
         return Promise.all(
           next.map(({ key, version }) =>
-            commits.cas(key, { ...options, expect: { version } }, undefined),
+            commits.cas(key, { ...options, expect: { version } }, DELETE),
           ),
         );
       });

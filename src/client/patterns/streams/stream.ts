@@ -42,6 +42,7 @@ import { readBackward, readBefore, readForward } from './read.js';
 import { redactEvent, trimStream } from './retention.js';
 import { StreamScope } from './stream-scope.js';
 import { watchEvents } from './watch.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 const APPEND_OPTIONS = listOptions<AppendOptions>()(['expected', 'id', 'signal']);
 const INSERT_OPTIONS = listOptions<TransactionAppendOptions>()(['expected']);
@@ -79,6 +80,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     extra?: unknown,
   ): Promise<Appended> {
     checkNothingAfter('stream.append', extra);
+    checkOutsideCallback('stream.append');
     checkOptions('stream.append', APPEND_OPTIONS, options);
     const { expected, id, signal } = options;
     if (id !== undefined) {
@@ -153,6 +155,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   async trim(options: TrimOptions = {}, extra?: unknown): Promise<Trimmed> {
     checkNothingAfter('stream.trim', extra);
+    checkOutsideCallback('stream.trim');
     checkOptions('stream.trim', TRIM_OPTIONS, options);
     if (options.signal !== undefined) checkSignal(options.signal);
     return this.#connection.call(() => trimStream(this.#log, { ...options }));
@@ -165,6 +168,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     extra?: unknown,
   ): Promise<void> {
     checkNothingAfter('stream.redact', extra);
+    checkOutsideCallback('stream.redact');
     checkOptions('stream.redact', REDACT_OPTIONS, options);
     checkInteger('position', position, 0, Number.MAX_SAFE_INTEGER);
     const event = this.#codec.encode('replacement', replacement);
@@ -183,6 +187,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     extra?: unknown,
   ): Promise<void> {
     checkNothingAfter('stream.delete', extra);
+    checkOutsideCallback('stream.delete');
     checkOptions('stream.delete', DELETE_OPTIONS, options);
     try {
       await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
@@ -205,6 +210,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   async saveSnapshot(snapshot: StreamSnapshot<S>, extra?: unknown): Promise<void> {
     checkNoExtra('stream.saveSnapshot', extra);
+    checkOutsideCallback('stream.saveSnapshot');
     const copy = this.#copySnapshot('stream.saveSnapshot', snapshot);
     await this.#connection.call(async () => {
       await this.#checkSnapshotLength(copy);

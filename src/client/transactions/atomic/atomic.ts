@@ -11,9 +11,9 @@ import {
   type ItemWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
-import { checkFlag, checkFunction, checkObject } from '../../api/checks.js';
+import { checkFunction, checkObject } from '../../api/checks.js';
 import { checkSynchronous, bytesCodec } from '../../api/codecs/codec.js';
-import type { AtomicOptions, Updated } from '../../api/types/linearizable.js';
+import type { AtomicOptions, UpdateResult, Updated } from '../../api/types/linearizable.js';
 import type { Key } from '../../api/types/options.js';
 import type { TouchOptions } from '../../api/types/patterns.js';
 import { listOptions, DEADLINE, checkOptions } from '../../api/unknown-options.js';
@@ -33,7 +33,7 @@ import type { CallGroup, GroupStrategy } from '../coalescing/call-group.js';
 import { RetryContext } from '../coalescing/retry-context.js';
 import { enqueue } from '../coalescing/key-queues.js';
 import { enqueueAndRecover } from '../lost-response.js';
-import { applyUpdate } from '../updates/apply-update.js';
+import { applyUpdate, parseUpdateOptions } from '../updates/apply-update.js';
 import { tryAddOnNode, type Addition } from './addition.js';
 import { groupCompareAndSet } from './group-compare-and-set.js';
 
@@ -57,18 +57,15 @@ interface KeyUpdate extends QueuedUpdate {
 export async function updateAtomically<V>(
   { connection, codec }: View<V>,
   key: Uint8Array,
-  update: (current: V | undefined) => V | undefined,
-  { keepTtl = false }: AtomicOptions,
+  update: (current: V | undefined) => UpdateResult<V>,
+  { keepTtl }: AtomicOptions,
   plan: RequestPlan,
   addition?: Addition,
 ): Promise<Updated<V>> {
   checkFunction('update', update);
-  checkFlag('keepTtl', keepTtl);
+  const options = parseUpdateOptions({ ttlMs: plan.ttlMs, keepTtl });
   const rejection = rejectIfFull(connection, 'put', plan);
   if (rejection !== undefined) return rejection;
-  // With `copyRemovesExpiry`, an update that returns an equal copy of the value still removes its
-  // expiry, as any other new value does.
-  const options = { ttlMs: plan.ttlMs, keepTtl, copyRemovesExpiry: true };
   let value: V | undefined;
   const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
   const change = ([stored]: KeyValues): (ItemWrite | undefined)[] => {
@@ -78,7 +75,7 @@ export async function updateAtomically<V>(
   };
   // The names of the queues in which the call waits. The key's queue is named after the key.
   const names = [toLatin1(key)];
-  const task = { key, names, keepTtl, change, addition };
+  const task = { key, names, keepTtl: options.keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
   // An outcome query cannot report a counter's new value, so the outcome of an addition whose
   // response was lost is not queried.
@@ -170,7 +167,7 @@ function hasExpired(current: ValueWithExpiry | undefined, connection: Connection
 export async function updateSingleKey<V>(
   view: View<V>,
   key: Key,
-  update: (current: V | undefined) => V | undefined,
+  update: (current: V | undefined) => UpdateResult<V>,
   options: AtomicOptions,
 ): Promise<Updated<V>> {
   checkOptions('atomic', ATOMIC_OPTIONS, options);

@@ -18,6 +18,7 @@ import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { View } from '../../keys/view.js';
 import type { Addition } from './addition.js';
 import { updateAtomically } from './atomic.js';
+import { checkOutsideCallback } from '../../api/running-callback.js';
 
 const COUNTER_ADD_OPTIONS = listOptions<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]);
 
@@ -55,6 +56,7 @@ export function createCounter<V>(parent: View<V>, name: Key, extra: unknown): Co
     },
     async add(delta = 1, options = {}, extra?: unknown) {
       checkNothingAfter('counter.add', extra);
+      checkOutsideCallback('counter.add');
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
       checkOptions('counter.add', COUNTER_ADD_OPTIONS, options);
       const { ttlMs, signal, timeoutMs } = options;

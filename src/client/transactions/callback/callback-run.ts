@@ -9,9 +9,8 @@ import {
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
-import type { QueuedCall } from '../coalescing/call-group.js';
 import type { RetryContext } from '../coalescing/retry-context.js';
-import { RunningCallback } from '../coalescing/running-callback.js';
+import { RunningCallback } from '../../api/running-callback.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { ValueEditor } from '../updates/value-editor.js';
 import type { PatternInsert } from '../inserts.js';
@@ -39,7 +38,7 @@ export class CallbackRun<T> implements CallbackEffects {
   hasEnded = false;
   /**
    * An error that fails the transaction even if the callback catches it: a failed read, a timeout
-   * or a misuse of `tx`. Code that the callback did not await can still misuse `tx` after the run
+   * or a misuse of `tx` or `kv`. Code that the callback did not await can still misuse `tx` after the run
    * has ended, so check this field one event loop turn after the end.
    */
   failure: KvError | undefined;
@@ -52,8 +51,6 @@ export class CallbackRun<T> implements CallbackEffects {
   /** How long the run took, including its reads. */
   durationMs = 0;
   readonly #startedMs: number;
-  /** Lets SDK calls detect that they were made from inside this callback. */
-  readonly #running: RunningCallback;
   readonly #usedKeyNames = new Set<string>();
   readonly #startedReads = new Map<string, Promise<StoredValue>>();
   #readsInFlight = 0;
@@ -67,12 +64,9 @@ export class CallbackRun<T> implements CallbackEffects {
      * Serves the run's reads, which see the writes of earlier transactions that share this commit.
      */
     readonly source: PendingCommit,
-    /** The transaction's place in the key queues, unless this is its first run. */
-    call: QueuedCall | undefined,
     callback: Callback<T>,
   ) {
     this.#startedMs = retry.connection.nowMs();
-    this.#running = new RunningCallback(call);
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
     // If a read is in flight at the deadline, let the read's error end the run, because that error
     // is more informative.
@@ -175,8 +169,10 @@ export class CallbackRun<T> implements CallbackEffects {
     // `removeTrackers` removes those marks before the application gets a result.
     const editor = new ValueEditor(this.retry.connection);
     const buffer = new PendingWrites(this, editor);
+    // It refuses writes through `kv` until the callback has settled, even if the run ends earlier.
+    const running = new RunningCallback((refusal) => this.#end(refusal));
     try {
-      const value = editor.removeTrackers(await this.#running.run(() => callback(this, buffer)));
+      const value = editor.removeTrackers(await running.run(() => callback(this, buffer)));
       this.writes = buffer.buildWrites();
       this.#outcome = { status: 'fulfilled', value };
     } catch (reason) {
@@ -186,8 +182,9 @@ export class CallbackRun<T> implements CallbackEffects {
       this.inserts.length = 0;
       this.insertKeyCount = 0;
       return this.#end();
+    } finally {
+      running.end();
     }
-    this.#running.end();
     // Code that the callback did not await, as in `forEach(async ...)`, may be about to write. Wait
     // for the reads of that code: if the code then uses `tx`, `reserveKeys` fails the transaction.
     if (this.#readsInFlight > 0) await Promise.allSettled(this.#startedReads.values());
@@ -211,7 +208,6 @@ export class CallbackRun<T> implements CallbackEffects {
     this.hasEnded = true;
     this.durationMs = this.retry.connection.nowMs() - this.#startedMs;
     this.failure = failure;
-    this.#running.end();
     this.#cancelTimer();
     if (this.retry.signal !== undefined) unlinkFromSignal(this.retry.signal, this);
     this.#resolveEnded();

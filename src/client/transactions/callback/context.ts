@@ -97,7 +97,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     this.#buffer.delete(this.#reserveKey(key));
   }
 
-  add<T>(queue: Queue<T>, data: T, options: AddOptions = {}, extra?: unknown): void {
+  add<T>(queue: Queue<T, unknown>, data: T, options: AddOptions = {}, extra?: unknown): void {
     checkNothingAfter('tx.add', extra);
     const insert = createInsert(this.#view, 'queue', queue, data, options);
     // A job with an id uses two keys.

@@ -7,7 +7,7 @@ import { KvError } from '../../../core/errors.js';
 import { perConnection } from '../../connection/connection.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { View } from '../../keys/view.js';
-import { rejectIfCommitsFull, type QueuedCall } from '../coalescing/call-group.js';
+import { rejectIfCommitsFull } from '../coalescing/call-group.js';
 import { enqueue, isQueued } from '../coalescing/key-queues.js';
 import { type RetryContext, runLinearizable } from '../coalescing/retry-context.js';
 import { listQueueNames } from '../inserts.js';
@@ -20,7 +20,7 @@ import { PendingCommit } from './pending-commit.js';
 import { SHARED_COMMITS, type QueuedTransaction } from './shared-commit.js';
 
 const CONFLICT_ADVICE =
-  'Make sure that the callback writes only through tx. If other clients compete for its keys, shorten the callback, use fewer connections, or raise timeoutMs.';
+  'Other writes compete for its keys. Shorten the callback, use fewer connections, or raise timeoutMs.';
 
 /**
  * Counts the transactions whose callback is in its first run. Overload detection treats them as
@@ -42,8 +42,8 @@ export async function runTransaction<V, T>(
   const rejection = rejectIfCommitsFull(view.connection, timeoutMs, firstRuns.count);
   if (rejection !== undefined) return rejection;
   return runLinearizable(view, options, async (retry) => {
-    const startRun = (source: PendingCommit, call?: QueuedCall) =>
-      new CallbackRun<T>(retry, source, call, (run, buffer) =>
+    const startRun = (source: PendingCommit) =>
+      new CallbackRun<T>(retry, source, (run, buffer) =>
         callback(new CallbackContext(view, run, buffer)),
       );
     const cachedReads = new PendingCommit();

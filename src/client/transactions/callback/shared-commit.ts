@@ -33,7 +33,7 @@ export interface QueuedTransaction<T = unknown> {
   /** The checks and writes that queue jobs and stream appends added to the latest commit. */
   expansion?: Expansion;
   /** Runs the callback again, reading from `source`. */
-  startRun(source: PendingCommit, call: QueuedCall): CallbackRun<T>;
+  startRun(source: PendingCommit): CallbackRun<T>;
 }
 
 /**
@@ -150,7 +150,7 @@ async function addCalls(
 }
 
 function rerun(call: TransactionCall, pending: PendingCommit): void {
-  call.task.run = call.scope.runInAsyncScope(() => call.task.startRun(pending, call as QueuedCall));
+  call.task.run = call.scope.runInAsyncScope(() => call.task.startRun(pending));
 }
 
 /**

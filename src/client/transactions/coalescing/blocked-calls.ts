@@ -1,6 +1,6 @@
 // A connection's transactions and `atomic` calls wait in one queue per key (key-queues.ts). This
 // file finds the queued calls that must wait for a transaction's callback to return. The queues use
-// it to let other calls pass a slow callback, and to detect deadlocks.
+// it to let other calls pass a slow callback.
 
 import type { QueuedCall } from './call-group.js';
 
@@ -39,27 +39,4 @@ export class BlockedCalls {
       if (!call.onlyReads(name)) this.#writtenNames.add(name);
     }
   }
-}
-
-/**
- * Whether `call`, which was made inside a transaction's callback, waits for that same transaction.
- * The callback may be awaiting the call, so neither could finish.
- */
-export function isDeadlocked(call: QueuedCall, listCalls: () => QueuedCall[]): boolean {
-  const blockers = new Set(listOuterCalls(call));
-  // Repeat until a pass finds no new blocker.
-  for (let checkedCount = 0; checkedCount < blockers.size;) {
-    checkedCount = blockers.size;
-    const { calls } = new BlockedCalls(blockers, listCalls());
-    if (calls.has(call)) return true;
-    // A blocked call may itself have been made by a callback, which is then blocked too. So the
-    // transactions of those callbacks become blockers for the next pass.
-    for (const outer of [...calls].flatMap(listOuterCalls)) blockers.add(outer);
-  }
-  return false;
-}
-
-/** Returns the queued transactions from inside whose callbacks a call was made. */
-function listOuterCalls({ enclosingCallbacks }: QueuedCall): QueuedCall[] {
-  return enclosingCallbacks.flatMap(({ call }) => call ?? []) as QueuedCall[];
 }

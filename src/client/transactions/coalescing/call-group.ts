@@ -25,7 +25,6 @@ import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult } from '../../requests/requests.js';
 import { linkToSignal, unlinkFromSignal, type Abortable } from '../../../core/signals.js';
 import { LazyAbort, RetryContext } from './retry-context.js';
-import { RunningCallback } from './running-callback.js';
 import { REQUEST_TICK_MS } from '../../connection/tuning.js';
 
 const OVERLOAD_ADVICE =
@@ -92,8 +91,6 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   readonly result = new PromisedResult<R>();
   /** The caller's AsyncLocalStorage and active span. */
   readonly scope = new AsyncResource('QuorateCall');
-  /** The transaction callbacks from inside which this call was made, to detect deadlocks. */
-  readonly enclosingCallbacks = RunningCallback.listEnclosing();
   /** The call's position in the connection's arrival order. */
   sequence = 0;
   hasEnded = false;

@@ -4,11 +4,10 @@
 //
 // A queue is identified by a *name*, which is usually a key's bytes as a Latin-1 string.
 
-import { KvError } from '../../../core/errors.js';
 import { WaitQueue } from '../../../core/load/wait-queue.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
 import { rejectAfterTurn } from '../../requests/admission.js';
-import { BlockedCalls, isDeadlocked } from './blocked-calls.js';
+import { BlockedCalls } from './blocked-calls.js';
 import {
   QueuedCall,
   CallGroup,
@@ -17,9 +16,6 @@ import {
   type GroupStrategy,
 } from './call-group.js';
 import type { RetryContext } from './retry-context.js';
-
-const NESTED_ADVICE =
-  'Make the change through the tx of the outer transaction, or after it has committed.';
 
 const getKeyQueues = perConnection((connection) => new KeyQueues(connection));
 
@@ -109,7 +105,6 @@ class KeyQueues {
   readonly #suspended = new Set<QueuedCall>();
   /** Caches the suspended calls and the calls that wait for them. Undefined if it is outdated. */
   #blocked: BlockedCalls | undefined;
-  #hasWarnedOfNesting = false;
 
   constructor(private readonly connection: Connection) {}
 
@@ -155,7 +150,6 @@ class KeyQueues {
     }
     call.sequence = this.#callCount++;
     this.#blocked?.onArrival(call as QueuedCall);
-    if (call.enclosingCallbacks.length > 0) this.#checkNested(call as QueuedCall);
     return call.result.promise;
   }
 
@@ -187,25 +181,6 @@ class KeyQueues {
     return [...calls].flatMap(({ queueNames }) =>
       queueNames.flatMap((name) => this.#queues.get(name) ?? []),
     );
-  }
-
-  /**
-   * A call from inside a transaction's callback is usually a mistake. This fails the call if it
-   * would deadlock, and warns once per connection.
-   */
-  #checkNested(call: QueuedCall): void {
-    const subject = `update of ${call.formatKeys()} was started inside a transaction's callback`;
-    if (isDeadlocked(call, () => this.#listCalls())) {
-      const message = `an ${subject}, and would wait for that transaction; the update wrote nothing`;
-      call.fail(new KvError('INVALID_ARGUMENT', message, { advice: NESTED_ADVICE }));
-    }
-    if (this.#hasWarnedOfNesting) return;
-    this.#hasWarnedOfNesting = true;
-    const problem = `An ${subject}. It commits separately, and again each time the callback runs.`;
-    process.emitWarning(`${problem} ${NESTED_ADVICE}`, {
-      type: 'QuorateWarning',
-      code: 'QUORATE_NESTED_TRANSACTION',
-    });
   }
 
   /**

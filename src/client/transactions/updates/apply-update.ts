@@ -3,19 +3,33 @@
 // A `ValueEditor` decodes and encodes the values, and keeps what decoding would lose, such as
 // hidden fields. For that, it marks objects with *trackers*, which the application must not get.
 
+import { KvError } from '../../../core/errors.js';
 import type { ItemWrite } from '../../../core/transactions/transaction.js';
-import { isObject } from '../../api/checks.js';
+import { checkFlag, isObject } from '../../api/checks.js';
 import { jsonFormatOf } from '../../api/codecs/codec.js';
+import { isDelete } from '../../api/delete.js';
+import { formatKey } from '../../api/entry.js';
+import type { UpdateResult } from '../../api/types/linearizable.js';
 import type { Lifetime } from '../../api/types/transactions.js';
+import { parseLifetime } from '../../requests/request-plan.js';
 import { decodeCopy } from './custom-codec.js';
 import { tryOrUndefined } from './json-tree.js';
-import type { EditorSettings, Encoded, OriginalValue, StoredValue } from './value-editor.js';
+import type { EditorSettings, Encoded, StoredValue } from './value-editor.js';
 import { ValueEditor } from './value-editor.js';
+import { runUpdate } from '../../api/running-callback.js';
 
+/** The lifetime applies unless `keepTtl` is set and the key has an expiry. */
 export interface UpdateOptions extends Lifetime {
-  readonly keepTtl?: boolean | undefined;
-  /** Whether returning an equal copy of the value removes the expiry, as a changed value does. */
-  readonly copyRemovesExpiry?: boolean;
+  readonly keepTtl: boolean;
+}
+
+/** Validates the application's options. An update keeps the expiry unless it asks for another. */
+export function parseUpdateOptions(
+  options: Lifetime & { readonly keepTtl?: boolean | undefined },
+): UpdateOptions {
+  const { ttlMs, expiresAtMs } = parseLifetime(options);
+  const { keepTtl = !isExpiring(options) } = options;
+  return { ttlMs, expiresAtMs, keepTtl: checkFlag('keepTtl', keepTtl) };
 }
 
 export interface AppliedUpdate<V> {
@@ -24,17 +38,21 @@ export interface AppliedUpdate<V> {
   readonly writes: (ItemWrite | undefined)[];
 }
 
-/** `update` returns one value for each of `current`, or undefined to delete that key. */
+/** `update` returns one value for each of `current`. */
 export function applyUpdate<V>(
   connection: EditorSettings,
   current: readonly StoredValue<V>[],
-  update: (values: (V | undefined)[]) => (V | undefined)[],
+  update: (values: (V | undefined)[]) => readonly UpdateResult<V>[],
   options: UpdateOptions,
 ): AppliedUpdate<V> {
   const editor = new ValueEditor(connection);
   try {
     const originals = current.map((one) => editor.read(one));
-    const values = update(originals.map(({ value }) => value));
+    const results = runUpdate(
+      update,
+      originals.map(({ value }) => value),
+    );
+    const values = originals.map((original, index) => toNewValue(original, results[index]));
     const puts = originals.map((original, index) => {
       const next = values[index];
       if (next !== undefined) return editor.put(original, next);
@@ -42,13 +60,49 @@ export function applyUpdate<V>(
       return undefined;
     });
     const encoded = puts.map((encode) => encode?.());
-    const writes = originals.map((one, at) => toWrite(one, values[at], encoded[at], options));
+    const writes = originals.map((one, at) => toWrite(one, encoded[at], options));
+    if (isExpiring(options)) checkNoBystanderExpires(originals, encoded);
     editor.checkHiddenFields();
     const returned = editor.removeTrackers(values);
     return { values: originals.map((one, at) => toResult(one, returned[at], encoded[at])), writes };
   } catch (error) {
     throw editor.removeTrackers(error);
   }
+}
+
+/** Returns the value to store, or undefined if the key is to be absent. */
+function toNewValue<V>({ key, stored }: StoredValue<V>, next: UpdateResult<V>): V | undefined {
+  if (isDelete(next)) return undefined;
+  if (next !== undefined || stored === undefined) return next;
+  const problem = `returned undefined for the key ${formatKey(key)}, which exists; nothing was written`;
+  throw new KvError('INVALID_ARGUMENT', `update: ${problem}`, {
+    advice:
+      "Return the value on every path. To delete the key, return DELETE, which 'quorate' exports.",
+  });
+}
+
+/**
+ * An update's lifetime applies to all its keys. Throws if that would end the life of a permanent
+ * key that the callback has only read, while it changed others.
+ */
+function checkNoBystanderExpires(
+  originals: readonly StoredValue[],
+  encoded: readonly (Encoded | undefined)[],
+): void {
+  const unchanged = originals.filter(({ stored }, at) => {
+    const next = encoded[at];
+    return next ? next.isUntouched === true || isStored(next, stored) : stored === undefined;
+  });
+  const permanent = unchanged.find(({ stored }) => stored && !isExpiring(stored));
+  if (permanent === undefined || unchanged.length === originals.length) return;
+  const problem = `would also make the key ${formatKey(permanent.key)} expire, which the update only reads; nothing was written`;
+  throw new KvError('INVALID_ARGUMENT', `ttlMs: ${problem}`, {
+    advice: 'Use kv.transaction, in which each tx.put has its own ttlMs.',
+  });
+}
+
+function isStored({ bytes }: Encoded, stored: StoredValue['stored']): boolean {
+  return stored !== undefined && Buffer.compare(bytes, stored.value) === 0;
 }
 
 /**
@@ -74,19 +128,14 @@ function toResult<V>(
  * Returns the write that stores `encoded`, or undefined if neither the value nor its expiry
  * changes.
  */
-function toWrite<V>(
-  { stored, value }: OriginalValue<V>,
-  next: V | undefined,
+function toWrite(
+  { stored }: StoredValue,
   encoded: Encoded | undefined,
   options: UpdateOptions,
 ): ItemWrite | undefined {
   if (encoded === undefined) return stored && { kind: 'delete' };
-  const isSame = stored !== undefined && Buffer.compare(encoded.bytes, stored.value) === 0;
-  const removesExpiry = options.copyRemovesExpiry && !Object.is(next, value) && isExpiring(stored);
-  const isUntouched = (isSame || encoded.isUntouched) && !removesExpiry && !isExpiring(options);
-  // The expiry stays if the callback changed nothing and asked for no other, or with `keepTtl`.
-  const keepsExpiry = isUntouched || (options.keepTtl && isExpiring(stored));
-  if (isSame && keepsExpiry) return undefined;
+  const keepsExpiry = isExpiring(stored) ? options.keepTtl : !isExpiring(options);
+  if (keepsExpiry && isStored(encoded, stored)) return undefined;
   const { ttlMs, expiresAtMs } = keepsExpiry && stored ? stored : options;
   return { kind: 'put', value: encoded.bytes, ttlMs, expiresAtMs };
 }

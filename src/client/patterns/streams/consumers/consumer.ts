@@ -16,7 +16,7 @@ import type { ConsumeOptions, Consumer, ConsumerStatus } from '../../../api/type
 import { checkOptions, listOptions, checkNoExtra } from '../../../api/unknown-options.js';
 import type { Connection } from '../../../connection/connection.js';
 import { CombinedSignal, linkToSignal, unlinkFromSignal } from '../../../../core/signals.js';
-import { RunningCallback } from '../../../transactions/coalescing/running-callback.js';
+import { RunningCallback } from '../../../api/running-callback.js';
 import { MAX_LEASE_MS, MIN_LEASE_MS } from '../../locks/lock.js';
 import { formatSortable } from '../../pattern-context.js';
 import { HANDLER_GRACE_MS, parseStopTimeout } from '../../stop-options.js';
@@ -158,7 +158,7 @@ class ConsumerInstance<E, V> implements Consumer {
     const handover = this.#handOver(timeoutMs);
     // If `stop` was called from inside a callback such as `apply`, return at once, because the
     // handover waits for that callback.
-    if (RunningCallback.listEnclosing().length > 0) return;
+    if (RunningCallback.findEnclosing() !== undefined) return;
     const { signal } = this.#abandoning;
     await this.#tasks.waitForAll(signal);
     if (this.#tasks.allEnded.aborted || signal.aborted) await handover;

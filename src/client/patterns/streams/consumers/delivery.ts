@@ -38,6 +38,7 @@ import {
 import { isForbidden, type ConsumerKeys } from './consumer-keys.js';
 import type { Reporter } from './reporter.js';
 import type { DeliveryResult } from './scheduler.js';
+import { DELETE } from '../../../api/delete.js';
 
 export interface DeliverySettings<E, V>
   extends Pick<ConsumeOptions<E, V>, 'apply' | 'handle'>, Reporter {
@@ -375,7 +376,7 @@ export class Delivery<E, V> {
   async #replace(next: Checkpoint | undefined): Promise<boolean> {
     const { keys, signal } = this.context;
     const expect = this.#version ? { version: this.#version } : 'absent';
-    const writing = this.#checkpoints.cas(keys.checkpointKey, { expect, signal }, next);
+    const writing = this.#checkpoints.cas(keys.checkpointKey, { expect, signal }, next ?? DELETE);
     const result = await this.#explainIfDenied(writing);
     if (result.swapped) [this.#stored, this.#version] = [next, next && result.version];
     return result.swapped;
