@@ -64,7 +64,7 @@ interface Events {
   requests: 'slow' | 'failed' | 'shed';
   stage: 'waiting' | 'given-up';
   stop: 'waiting' | 'claimed' | 'abandoned';
-  spans: 'dropped' | 'exported' | 'protocol' | 'setting';
+  spans: 'dropped' | 'exported' | 'protocol' | 'setting' | 'warning';
   assertion: 'failed';
   task: 'failed';
   snapshot: 'not-released';

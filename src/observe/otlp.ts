@@ -13,6 +13,8 @@ const STOP_TIMEOUT_MS = 2_000;
 /** How many characters of an error message are logged. */
 const MAX_PROBLEM_LENGTH = 300;
 const RETRY = { baseMs: 500, maxMs: 30_000 };
+/** Bounds a Retry-After, which as a date depends on the collector's clock. */
+const MAX_PAUSE_MS = 3_600_000;
 const RETRYABLE_STATUSES = new Set([429, 502, 503, 504]);
 /**
  * The HTTP statuses that a different encoding cannot fix: bad credentials, and an oversized
@@ -59,6 +61,8 @@ interface PostResult {
   /** The number of spans that were not accepted. */
   readonly rejected: number;
   readonly problem?: string | undefined;
+  /** The message of a collector that has accepted all spans. */
+  readonly warning?: string | undefined;
   /** The minimum delay before a retry, or undefined if the request must not be retried. */
   readonly retryAfterMs?: number | undefined;
   /** The HTTP status, if the collector responded. */
@@ -79,6 +83,9 @@ export class OtlpExporter {
   #posting: Promise<void> | undefined;
   #abort: AbortController | undefined;
   #isFailing = false;
+  #lastWarning: string | undefined;
+  /** The monotonic time until which the collector has asked not to get requests. */
+  #pausedUntilMs = -Infinity;
   #protocol: Protocol;
 
   constructor(
@@ -112,17 +119,27 @@ export class OtlpExporter {
     });
     await this.#posting;
     await this.flush();
+    this.dropped += this.#queue.splice(0).length;
     cancel();
   }
 
   async #postQueued(): Promise<void> {
-    const { log } = this.options;
+    const { log, clock } = this.options;
     const { maxBatch, url } = this.settings;
     // Post only as many batches as were queued at the start, so that a steady stream of new spans
     // cannot keep the flush running. `stop` may empty the queue meanwhile.
     for (let left = this.#queue.length; left > 0 && this.#queue.length > 0; left -= maxBatch) {
-      const { rejected, problem } = await this.#exportBatch(this.#queue.splice(0, maxBatch));
+      // A later flush posts the spans, as far as the queue has had room for them.
+      if (clock.monotonicMs() < this.#pausedUntilMs) return;
+      const { rejected, problem, warning } = await this.#exportBatch(
+        this.#queue.splice(0, maxBatch),
+      );
       this.dropped += rejected;
+      if (warning && warning !== this.#lastWarning) {
+        this.#lastWarning = warning;
+        const text = `${url.origin} accepted the spans, and says "${this.#redactSecrets(warning)}"`;
+        log.warn({ event: 'spans.warning' }, text);
+      }
       // Log only when exporting starts to fail, or recovers.
       const isFailing = problem !== undefined;
       if (isFailing === this.#isFailing) continue;
@@ -207,26 +224,23 @@ export class OtlpExporter {
     };
     const response = await httpPost({ ...this.settings, headers }, body, signal);
     const { status, retryAfter: after = '0' } = response;
+    const { clock } = this.options;
+    // Retry-After holds either a number of seconds or a date.
+    const afterMs = Number(after) * 1_000 || Date.parse(after) - clock.wallMs() || 0;
+    const retryAfterMs = RETRYABLE_STATUSES.has(status) ? afterMs : undefined;
+    this.#pausedUntilMs = clock.monotonicMs() + Math.min(retryAfterMs ?? 0, MAX_PAUSE_MS);
     if (isSuccess(status)) {
       const { rejectedSpans, errorMessage } =
         decodeResponse(response.body, encoding)?.partialSuccess ?? {};
       // The collector's count may be missing or invalid, so clamp it to the size of the batch.
       const rejected = Math.min(spanCount, Math.max(0, Math.trunc(Number(rejectedSpans)) || 0));
       const collectorMessage = typeof errorMessage === 'string' ? errorMessage : '';
-      return {
-        status,
-        rejected,
-        problem: rejected > 0 || collectorMessage ? `it says "${collectorMessage}"` : undefined,
-      };
+      return rejected > 0
+        ? { status, rejected, problem: `it says "${collectorMessage}"` }
+        : { status, rejected, warning: collectorMessage };
     }
-    // Retry-After holds either a number of seconds or a date.
-    const afterMs = Number(after) * 1_000 || Date.parse(after) - this.options.clock.wallMs() || 0;
-    return {
-      status,
-      rejected: spanCount,
-      problem: `it answered with status ${status}`,
-      retryAfterMs: RETRYABLE_STATUSES.has(status) ? afterMs : undefined,
-    };
+    const problem = `it answered with status ${status}`;
+    return { status, rejected: spanCount, problem, retryAfterMs };
   }
 
   /**

@@ -11,7 +11,7 @@ import { OTLPTraceExporter } from '@opentelemetry/exporter-trace-otlp-http';
 import { resourceFromAttributes } from '@opentelemetry/resources';
 import { NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
 import { Reader } from 'protobufjs-8';
-import { expect, onTestFinished, test } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
@@ -82,10 +82,11 @@ function exporterFor(url: string, environment: Record<string, string> = {}) {
       return systemTimers.after(1, then);
     },
   };
+  const clock = { ...systemClock };
   const ports = {
     timers,
     log,
-    clock: systemClock,
+    clock,
     random: { ...systemRandom, fraction: () => 0.75 },
   };
   const exporter = new OtlpExporter(settings!, { release: '1.2.3', ...ports });
@@ -93,7 +94,7 @@ function exporterFor(url: string, environment: Record<string, string> = {}) {
     for (let i = 0; i < spans; i++) exporter.add(SPAN);
     return exporter.flush();
   };
-  return { exporter, lines, pauses, post };
+  return { exporter, lines, pauses, post, clock, timers };
 }
 
 test('a span is exported as the official exporter does it, empty fields and flags aside', async () => {
@@ -215,6 +216,35 @@ test('retries end with the timeout', async () => {
   const { exporter, post } = exporterFor(collector.url, { [`${OTLP}_TIMEOUT`]: '50' });
   await post();
   expect(exporter.dropped).toBe(1);
+});
+
+test('Retry-After holds back later batches too', async () => {
+  using collector = await startCollector([429, '', { 'retry-after': '60' }], [200]);
+  const { exporter, post, clock, timers } = exporterFor(collector.url);
+  clock.monotonicMs = () => 0;
+  // The batch times out as soon as it waits for its retry.
+  let timeOut: (() => void) | undefined;
+  const after = vi.spyOn(timers, 'after').mockImplementation((_, then) => {
+    if (timeOut === undefined) timeOut = then;
+    else queueMicrotask(timeOut);
+    return () => {};
+  });
+  await post();
+  after.mockRestore();
+  await post();
+  expect([exporter.dropped, collector.posts.length]).toEqual([1, 1]);
+  clock.monotonicMs = () => 60_000;
+  await exporter.flush();
+  expect([exporter.dropped, collector.posts.length]).toEqual([1, 2]);
+});
+
+test("a collector's warning is logged once, and not as a loss", async () => {
+  using collector = await startCollector([200, '{"partialSuccess":{"errorMessage":"slow down"}}']);
+  const { exporter, lines, post } = exporterFor(collector.url);
+  await post();
+  await post();
+  expect(exporter.dropped).toBe(0);
+  expect(lines).toEqual([expect.stringContaining('accepted the spans, and says "slow down"')]);
 });
 
 /** Returns the first length-delimited protobuf field with this number. */
