@@ -88,16 +88,13 @@ jobs:
         with: { node-version: 24, package-manager-cache: false }
       - uses: actions/download-artifact@v8
         with: { name: files }
+      # npm authenticates by trusted publishing, so the job has no token.
       - name: Publish the package
         env:
           TARBALL: ./${{ needs.build.outputs.scope }}-quorate-${{ needs.build.outputs.version }}.tgz
           PACKAGE: '@${{ needs.build.outputs.scope }}/quorate@${{ needs.build.outputs.version }}'
-          # Without a token, npm uses trusted publishing.
-          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
           NPM_CONFIG_PROVENANCE: 'true'
         run: |
-          registry=$(npm config get registry)
-          [ -z "$NPM_TOKEN" ] || npm config set "${registry#*:}:_authToken=$NPM_TOKEN"
           built=sha512-$(openssl dgst -sha512 -binary "$TARBALL" | base64 --wrap 0)
           if [ "$(npm view "$PACKAGE" dist.integrity 2>/dev/null)" = "$built" ]; then
             echo "$PACKAGE is already published, with these contents."

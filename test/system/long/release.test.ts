@@ -172,10 +172,11 @@ describe('a release that the workflow has built and published', () => {
   function publish(tarball: string): void {
     // These settings keep the machine's own registry and credentials out of reach.
     const settings = join(folder, 'publisher.npmrc');
+    // The token stands in for trusted publishing, which only npm's own registry has.
+    writeFileSync(settings, `//${new URL(registry.url).host}/:_authToken=${registry.token}\n`);
     runStep('Publish the package', output, {
       TARBALL: tarball,
       PACKAGE: `@${SCOPE}/quorate@${RELEASE}`,
-      NPM_TOKEN: registry.token,
       npm_config_registry: registry.url,
       NPM_CONFIG_REGISTRY: registry.url,
       npm_config_userconfig: settings,
