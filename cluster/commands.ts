@@ -7,6 +7,7 @@ import { Command, Option, type OptionValues } from 'commander';
 import { EXIT } from '../cli/output/failure.js';
 import { checkPathArguments } from '../cli/options/path-arguments.js';
 import { refuseRepeatedOptions } from '../cli/options/repetition.js';
+import { LOCAL_KVCTL } from '../cli/output/launcher.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
@@ -359,9 +360,9 @@ function formatUpSummary({ displayFolder, script }: ClusterContext, state: Clust
     '',
     'Try:',
     ...(isDefaultLayout ? [] : [`  ${envCommand}`]),
-    `  npx kvctl put greeting hello${level}`,
+    `  ${LOCAL_KVCTL} put greeting hello${level}`,
     `  ${script} ${hasRegions ? 'partition west' : nodeFault}`,
-    `  npx kvctl get greeting${level}`,
+    `  ${LOCAL_KVCTL} get greeting${level}`,
     '',
     `To watch it in a browser: ${script} ui`,
   ].join('\n');
@@ -371,6 +372,6 @@ function formatUpSummary({ displayFolder, script }: ClusterContext, state: Clust
 function refuseWindows(): void {
   if (process.platform !== 'win32') return;
   throw new Problem(
-    'The local cluster needs Linux or macOS. On Windows, run it in WSL, or start a single node with: npx kvctl dev',
+    `The local cluster needs Linux or macOS. On Windows, run it in WSL, or start a single node with: ${LOCAL_KVCTL} dev`,
   );
 }

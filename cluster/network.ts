@@ -9,6 +9,7 @@ import { readProcessState, withClient } from './node-view.js';
 import { Problem } from './problem.js';
 import { requireState, type ClusterContext } from './state/context.js';
 import { idsOf } from '../src/core/members/member-list.js';
+import { LOCAL_KVCTL } from '../cli/output/launcher.js';
 
 type FaultChange = (faults: FaultSettings) => FaultSettings;
 
@@ -74,7 +75,7 @@ export async function skew(context: ClusterContext, nodeId: string, skewMs: numb
   context.print(
     skewMs === 0
       ? `The clock of ${nodeId} is no longer skewed.`
-      : `The clock of ${nodeId} is ${formatSkew(skewMs)} off until the node restarts. See \`npx kvctl clock\`.`,
+      : `The clock of ${nodeId} is ${formatSkew(skewMs)} off until the node restarts. See \`${LOCAL_KVCTL} clock\`.`,
   );
 }
 

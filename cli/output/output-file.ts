@@ -14,6 +14,7 @@ import {
 } from 'node:fs';
 import { open, rename, rm, type FileHandle } from 'node:fs/promises';
 import { dirname, isAbsolute } from 'node:path';
+import { syncFile } from '../../src/io/sync-folder.js';
 import { refusalError, usageError } from './failure.js';
 import { copyAcl, hasAcl } from './file-acl.js';
 import { copyPermissions, losesReaders, type Permissions } from './file-permissions.js';
@@ -117,7 +118,7 @@ export class OutputFile {
   }
 
   async commit(): Promise<void> {
-    if (this.tempPath !== undefined) await this.handle.sync();
+    if (this.tempPath !== undefined) await syncFile(this.handle);
     await this.handle.close();
     if (this.tempPath !== undefined) await rename(this.tempPath, this.path);
     // This is only a warning. Some backup tools create hard links, and an error would then stop

@@ -5,6 +5,7 @@ import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { Problem } from '../problem.js';
 import { parseProcStatFields, tryOrUndefined } from '../../cli/process/system.js';
+import { LOCAL_KVCTL } from '../../cli/output/launcher.js';
 
 /**
  * Identifies a process that this script started. The system reuses process ids, and start times may
@@ -145,7 +146,7 @@ function ps(args: readonly string[]): string | undefined {
     if ((error as { status?: number | null }).status === 1) return undefined;
     if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
     throw new Problem(
-      'The local cluster needs the program ps, which is not on the PATH. To start a single node without it: npx kvctl dev',
+      `The local cluster needs the program ps, which is not on the PATH. To start a single node without it: ${LOCAL_KVCTL} dev`,
     );
   }
 }

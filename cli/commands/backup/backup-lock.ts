@@ -1,12 +1,13 @@
 // Lets one backup at a time change a folder. A second backup would mistake the unfinished file of
 // the first for the remains of a crash, or could remove the chain that the first builds on.
 
-import { open, stat } from 'node:fs/promises';
+import { stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { messageOf } from '../../../src/core/errors.js';
 import type { FileLock } from '../../../src/io/level/file-lock.js';
 import { refusalError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
+import { withFile } from '../../../src/io/sync-folder.js';
 
 /**
  * The lock file is never deleted. If it were, one backup could hold a lock on the deleted file
@@ -48,10 +49,11 @@ export async function lockBackupFolder(folder: string): Promise<AsyncDisposable 
 async function createLockFile(folder: string, path: string): Promise<void> {
   const { uid, gid, mode } = await stat(folder);
   const writeBits = mode & 0o222;
-  await using file = await open(path, 'wx');
-  // Whoever may write to the folder may write and read the file. Each read bit is one position to
-  // the left of its write bit.
-  await file.chmod(writeBits | (writeBits << 1));
-  // Only root may change the owner. Otherwise change just the group: -1 keeps the owner.
-  await file.chown(uid, gid).catch(() => file.chown(-1, gid));
+  await withFile(path, 'wx', async (file) => {
+    // Whoever may write to the folder may write and read the file. Each read bit is one position to
+    // the left of its write bit.
+    await file.chmod(writeBits | (writeBits << 1));
+    // Only root may change the owner. Otherwise change just the group: -1 keeps the owner.
+    await file.chown(uid, gid).catch(() => file.chown(-1, gid));
+  });
 }

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { pipeline, type Readable } from 'node:stream';
 import { promisify } from 'node:util';
 import { createGunzip, gzip } from 'node:zlib';
-import { syncFolder } from '../../../src/io/sync-folder.js';
+import { syncFile, syncFolder } from '../../../src/io/sync-folder.js';
 import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { damagedBackupError } from './file-format.js';
 
@@ -64,7 +64,7 @@ export function openDiskFolder(path: string): BackupFolder {
           writing.catch(() => {});
         });
         await writing;
-        await handle.sync();
+        await syncFile(handle);
         return result;
       } finally {
         await Promise.allSettled([writing]);

@@ -31,7 +31,9 @@ export async function withSingleFile(
   use: (file: BackupFile) => Promise<void>,
 ): Promise<void> {
   const name = path === '-' ? 'the input' : path;
-  await using handle = await (isFile ? open(path) : spool(path));
+  const handle = await (isFile ? open(path) : spool(path));
+  // Under Yarn's Plug'n'Play, the handle itself is not disposable.
+  await using _ = { [Symbol.asyncDispose]: () => handle.close() };
   const { buffer: firstByte } = await handle.read(Buffer.alloc(1), 0, 1, 0);
   const isGzip = firstByte[0] === GZIP_FIRST_BYTE;
   const readText = () =>

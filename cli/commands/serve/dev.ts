@@ -14,6 +14,7 @@ import { ignoreServerSignals } from '../../process/server-signals.js';
 import { loadConfig } from './config.js';
 import { serve } from './serve.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { LOCAL_KVCTL } from '../../output/launcher.js';
 
 const DEFAULT_PORT = 7101;
 /** How long the cluster script may take to clean up if this process is killed. */
@@ -76,7 +77,7 @@ async function runDevNode(options: DevOptions): Promise<void> {
   const endpointsFlag = options.port === DEFAULT_PORT ? '' : ` --endpoints ${endpoint}`;
   if (options.data === undefined)
     note('The data is deleted on exit. Use --data FOLDER to keep it.');
-  note(`Try: npx kvctl put greeting hello${endpointsFlag}`);
+  note(`Try: ${LOCAL_KVCTL} put greeting hello${endpointsFlag}`);
   try {
     // The environment may describe a real node, which this one must not become.
     await serve(loadConfig({ flags, environment: {}, file: undefined, isTerminal: true }));
@@ -87,7 +88,7 @@ async function runDevNode(options: DevOptions): Promise<void> {
 
 async function runCluster(args: readonly string[]): Promise<void> {
   const main = fileURLToPath(new URL('../../../cluster/main.js', import.meta.url));
-  const env = { ...process.env, KVCTL_CLUSTER_SCRIPT: 'npx kvctl dev cluster' };
+  const env = { ...process.env, KVCTL_CLUSTER_SCRIPT: `${LOCAL_KVCTL} dev cluster` };
   process.on('SIGTERM', (signal) => child.kill(signal));
   // A terminal already sends Ctrl-C to both processes, and forwarding a second one would cut the
   // child's cleanup short.

@@ -18,6 +18,8 @@ import {
   run,
 } from './installation.js';
 
+const YARN_4 = '@yarnpkg/cli-dist@4.19.0';
+
 const PROGRAM = `
 import { connect } from 'quorate';
 const kv = await connect(process.argv[2]);
@@ -128,7 +130,7 @@ describe('when the package is installed', () => {
   });
 
   // Yarn 1 and --legacy-peer-deps install no peer dependencies. The test runs `kvctl cert`, because
-  // only that command loads a library that has some.
+  // that command loads libraries that no other one does.
   // Yarn 1 caches a tarball by its name, so with a shared cache it would install an earlier build.
   test.each([
     ['npm', `${installCommandOf('npm')} --strict-peer-deps --prefer-offline --no-audit --no-fund`],
@@ -140,6 +142,7 @@ describe('when the package is installed', () => {
       'yarn@1.22.22',
       `${installCommandOf('yarn')} --cache-folder ../yarn-cache --registry "$(npm config get registry)"`,
     ],
+    ['pnpm@11.29.2', `${installCommandOf('pnpm')} --strict-peer-dependencies && pnpm install`],
     ['pnpm@12.31.0', `${installCommandOf('pnpm')} --strict-peer-dependencies --prefer-offline`],
   ])(
     'by %s, as the guide says, kvctl, the SDK and the adapters work beside keyv 4',
@@ -161,4 +164,45 @@ describe('when the package is installed', () => {
       expect(run(app, process.execPath, 'adapters.mjs')).toBe('k,1\n2 true\n');
     },
   );
+
+  // Plug'n'Play has no node_modules, and replaces Node.js's module resolution and file system.
+  test('by Yarn 4 with its defaults, nodes, the SDK and the commands that use files work', async () => {
+    const [app, tools] = [join(folder, 'yarn-4'), join(folder, 'yarn-4-tools')];
+    mkdirSync(app);
+    writeFileSync(join(app, 'package.json'), JSON.stringify({ dependencies: OTHER_VERSIONS }));
+    writeFileSync(join(app, 'app.mjs'), PROGRAM);
+    writeFileSync(join(app, 'adapters.mjs'), ADAPTERS);
+    cpSync(join(folder, packed), join(app, packed));
+    run(folder, 'npm', 'install', '--prefix', tools, '--no-audit', '--no-fund', YARN_4);
+    const registry = run(app, 'npm', 'config', 'get', 'registry').trim();
+    const [port] = await freePorts(1);
+    const variables = Object.entries({
+      PATH: [join(tools, 'node_modules/.bin'), process.env['PATH']].join(delimiter),
+      YARN_NPM_REGISTRY_SERVER: registry,
+      YARN_UNSAFE_HTTP_WHITELIST: new URL(registry).hostname,
+      YARN_GLOBAL_FOLDER: join(tools, 'global'),
+      YARN_ENABLE_TELEMETRY: '0',
+      KVCTL_ENDPOINTS: `127.0.0.1:${port}`,
+    }).map((entry) => entry.join('='));
+    const shell = (script: string) =>
+      run(app, 'env', ...variables, 'bash', '-eo', 'pipefail', '-c', script);
+    shell(installCommandOf('yarn'));
+    expect(existsSync(join(app, '.pnp.cjs'))).toBe(true);
+    expect(shell('yarn node adapters.mjs')).toBe('k,1\n2 true\n');
+    shell('yarn kvctl cert init test --members n1=127.0.0.1:7101');
+    expect(existsSync(join(app, 'test/n1.pem'))).toBe(true);
+
+    try {
+      const summary = shell(`yarn kvctl dev cluster up --nodes 1 --base-port ${port}`);
+      expect(summary).toContain('yarn kvctl put greeting hello');
+      expect(shell('yarn node app.mjs "$KVCTL_ENDPOINTS"')).toBe('hello\n');
+      shell('yarn kvctl dev cluster restart');
+      shell('yarn kvctl export keys.jsonl; yarn kvctl del greeting; yarn kvctl import keys.jsonl');
+      shell('yarn kvctl backup backups --fast');
+      shell('cat backups/*.gz | yarn kvctl restore - --to copy/');
+      expect(shell('yarn kvctl get copy/greeting')).toContain('hello');
+    } finally {
+      shell('yarn kvctl dev cluster wipe --yes');
+    }
+  });
 });

@@ -1,17 +1,19 @@
-import { open, type FileHandle } from 'node:fs/promises';
+import fs from 'node:fs';
+import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
 import { afterEach, expect, test, vi } from 'vitest';
 import { syncFolder } from '../../../src/io/sync-folder.js';
 
-afterEach(() => void vi.restoreAllMocks());
+afterEach(() => {
+  vi.restoreAllMocks();
+  syncBuiltinESMExports();
+});
 
 test('syncFolder ignores a system that cannot sync folders, but rejects if the disk fails', async () => {
-  // The handle only gives access to the prototype of all file handles.
-  const handle = await open(tmpdir());
-  await handle.close();
-  vi.spyOn(Object.getPrototypeOf(handle) as FileHandle, 'sync')
-    .mockRejectedValueOnce({ code: 'EPERM' })
-    .mockRejectedValueOnce({ code: 'EIO' });
+  const fsync = vi.spyOn(fs, 'fsync');
+  syncBuiltinESMExports();
+  for (const code of ['EPERM', 'EIO'])
+    fsync.mockImplementationOnce((_, done) => done(Object.assign(new Error(code), { code })));
   await syncFolder(tmpdir());
-  await expect(syncFolder(tmpdir())).rejects.toEqual({ code: 'EIO' });
+  await expect(syncFolder(tmpdir())).rejects.toMatchObject({ code: 'EIO' });
 });

@@ -2,7 +2,7 @@
 
 import { readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import { withFile } from '../../sync-folder.js';
+import { syncFile, withFile } from '../../sync-folder.js';
 
 /** A write-ahead log or a table (SSTable). LevelDB numbers its files in order of creation. */
 export interface NumberedFile {
@@ -58,7 +58,7 @@ export async function sumSizesByName(folder: string, names: readonly string[]): 
 
 /** Truncates a file and syncs it. */
 export function truncateAndSync(path: string, length: number): Promise<void> {
-  return withFile(path, 'r+', (file) => file.truncate(length).then(() => file.sync()));
+  return withFile(path, 'r+', (file) => file.truncate(length).then(() => syncFile(file)));
 }
 
 /** Returns the size of a file in bytes, or undefined if it is missing or cannot be accessed. */

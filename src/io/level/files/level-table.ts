@@ -1,9 +1,9 @@
-import { rename, writeFile, type FileHandle } from 'node:fs/promises';
+import { rename, type FileHandle } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { NO_BYTES } from '../../../core/bytes.js';
 import { compareKeys } from '../../../core/scans/key-range.js';
 import type { StoreRange } from '../../ports/store.js';
-import { syncFolder, withFile } from '../../sync-folder.js';
+import { syncFolder, syncFile, withFile } from '../../sync-folder.js';
 import { crc32c, maskCrc } from './crc32c.js';
 import { FieldReader, stripKeySuffix } from './field-reader.js';
 import { FIRST_KEY, LAST_KEY } from './table-listing.js';
@@ -151,10 +151,12 @@ export interface TablePatch {
 export async function patchTable(path: string, patches: readonly TablePatch[]): Promise<void> {
   // If a crash leaves a file with this name behind, LevelDB deletes it.
   const copy = join(dirname(path), '000000.dbtmp');
-  await withFile(path, 'r', (file) => writeFile(copy, readFilePages(file)));
-  await withFile(copy, 'r+', async (file) => {
+  await withFile(copy, 'w', async (file) => {
+    await withFile(path, 'r', async (original) => {
+      for await (const page of readFilePages(original)) await file.writeFile(page);
+    });
     for (const { offset, bytes } of patches) await file.write(bytes, 0, bytes.length, offset);
-    await file.sync();
+    await syncFile(file);
   });
   await rename(copy, path);
   await syncFolder(dirname(path));
