@@ -153,6 +153,8 @@ export interface KeyFlags {
   readonly receipt?: true;
   /** --ttl, in milliseconds. */
   readonly ttl?: number;
+  /** --keep-ttl: a compare-and-set keeps the key's expiry. */
+  readonly keepTtl?: true;
 }
 
 /** Converts a key from the command line to bytes. `isHex` is the value of --key-hex. */
@@ -172,6 +174,9 @@ export const encodingOption = (): Option =>
     if (name !== undefined) return name;
     throw new InvalidArgumentError('It must be an encoding that the Node.js TextDecoder supports.');
   });
+
+export const keepTtlOption = (): Option =>
+  new Option('--keep-ttl', "keep the key's expiry; --ttl then applies only if it has none");
 
 export const keyHexOption = (): Option =>
   new Option('--key-hex', 'interpret keys as hexadecimal instead of text');

@@ -2,7 +2,13 @@ import { DELETE } from '../../../src/index.js';
 import { printCas, requireLinearizable } from './cas-view.js';
 import { withKv } from '../../options/connection.js';
 import { usageError } from '../../output/failure.js';
-import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../../options/settings.js';
+import {
+  keepTtlOption,
+  keyArgument,
+  keyHexOption,
+  ttlArgument,
+  type KeyFlags,
+} from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 type CasFlags = KeyFlags & { readonly delete?: true };
@@ -23,11 +29,13 @@ export function casCommand(): KvCommand {
       'expire the new value after this time, such as 30s, 12h or 7d',
       ttlArgument,
     )
+    .addOption(keepTtlOption().conflicts('delete'))
     .option('--receipt', 'show which replicas acknowledged the write')
     .details(
       `
 Compares and writes atomically at level LINEARIZABLE. If the value does not match, the command
-writes nothing, prints the current value, and exits with 4.
+writes nothing, prints the current value, and exits with 4. The write replaces the key's expiry too,
+unless you pass --keep-ttl.
 
 To compare versions, or to require that the key does not exist, use kvctl put with --if-version or
 --if-absent.
@@ -54,6 +62,7 @@ Examples:
           expect: { value: Buffer.from(expectedText) },
           receipt: flags.receipt,
           ttlMs: flags.ttl,
+          keepTtl: flags.keepTtl,
         };
         const result = await withKv(settings, (kv) => kv.cas(key, casOptions, next));
         await printCas(settings.output, key, result);

@@ -3,7 +3,13 @@ import { parseExpectFlags, printCas, requireLinearizable, type ExpectFlags } fro
 import { withKv } from '../../options/connection.js';
 import { usageError } from '../../output/failure.js';
 import { openInput, readPipedValue, readEntireInput } from '../../input/input.js';
-import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../../options/settings.js';
+import {
+  keepTtlOption,
+  keyArgument,
+  keyHexOption,
+  ttlArgument,
+  type KeyFlags,
+} from '../../options/settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../../output/written-view.js';
 import { KvCommand } from '../../options/kv-command.js';
 
@@ -24,6 +30,7 @@ export function putCommand(): KvCommand {
       'expire the value after this time, such as 30s, 12h or 7d',
       ttlArgument,
     )
+    .addOption(keepTtlOption())
     .option('--if-version <version>', 'write only if the key has this version')
     .option('--if-value <text>', 'write only if the key has this value')
     .option('--if-absent', 'write only if the key does not exist')
@@ -34,6 +41,7 @@ Prints the version of the write. Exits with 4 if the write had no effect because
 newer version.
 
 --ttl is measured from the timestamp in the version. A later put without --ttl removes the expiry.
+To keep it, pass --keep-ttl with --if-version or --if-value.
 
 --if-version, --if-value and --if-absent make the put a LINEARIZABLE compare-and-set. If the
 condition fails, the command writes nothing, prints the current value, and exits with 4.
@@ -55,10 +63,13 @@ Examples:
       const value = await readValue(valueText, options.file);
       const putOptions = { receipt: options.receipt, ttlMs: options.ttl };
       const expect = parseExpectFlags(options);
+      const { keepTtl } = options;
+      if (keepTtl && (expect === undefined || expect === 'absent'))
+        throw usageError('--keep-ttl requires --if-version or --if-value');
       if (expect !== undefined) {
         requireLinearizable(settings);
         const result = await withKv(settings, (kv) =>
-          kv.cas(key, { ...putOptions, expect }, value),
+          kv.cas(key, { ...putOptions, expect, keepTtl }, value),
         );
         return printCas(settings.output, key, result);
       }

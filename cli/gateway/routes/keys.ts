@@ -102,8 +102,8 @@ export const KEY_ROUTES: readonly HttpRoute[] = [
     method: 'PUT',
     path: '/v1/keys/{key}',
     summary:
-      'Store the body as a value. If-Match or If-None-Match makes it a compare-and-set, which can fail with 412.',
-    parameters: { ...WRITE_PARAMETERS, ttl: v.optional(TTL) },
+      'Store the body as a value. If-Match or If-None-Match makes it a compare-and-set, which can fail with 412. The write replaces the expiry, unless it has If-Match and keepTtl.',
+    parameters: { ...WRITE_PARAMETERS, ttl: v.optional(TTL), keepTtl: v.optional(FLAG) },
     body: BYTES_TYPE,
     response: WRITTEN,
     responseHeaders: { ETag: 'The new version, in quotes.' },
@@ -184,6 +184,7 @@ interface WriteParameters {
   readonly key: Uint8Array;
   readonly consistency?: Consistency | undefined;
   readonly ttl?: number | undefined;
+  readonly keepTtl?: boolean | undefined;
   readonly 'if-match'?: Version | undefined;
   readonly 'if-none-match'?: '*' | undefined;
   readonly 'idempotency-key'?: string | undefined;
@@ -200,9 +201,11 @@ async function write(
     key,
     consistency,
     ttl: ttlMs,
+    keepTtl,
     'if-match': version,
     'if-none-match': ifAbsent,
   } = parameters;
+  if (keepTtl && !version) throw invalidArgument('keepTtl', 'requires If-Match');
   const { writePhases } = call.context;
   const marker = markerOf(kv, parameters, call, value);
   if (!version && !ifAbsent) {
@@ -223,7 +226,11 @@ async function write(
     throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
   if (marker) return writeOnce(kv, marker, parameters, value);
   const result = await writePhases.run(kv, key, 'LINEARIZABLE', (kvInPhase) =>
-    kvInPhase.cas(key, { expect: version ? { version } : 'absent', ttlMs }, value ?? DELETE),
+    kvInPhase.cas(
+      key,
+      { expect: version ? { version } : 'absent', ttlMs, keepTtl },
+      value ?? DELETE,
+    ),
   );
   if (!result.swapped) throw conditionError(412, key, result);
   return result;
@@ -245,19 +252,23 @@ function checkLevelWithMarker(level: Consistency): void {
 async function writeOnce(
   kv: Kv<Uint8Array>,
   marker: Marker,
-  { key, ttl: ttlMs, 'if-match': required, 'if-none-match': ifAbsent }: WriteParameters,
+  { key, ttl: ttlMs, keepTtl, 'if-match': required, 'if-none-match': ifAbsent }: WriteParameters,
   value: Uint8Array | undefined,
 ): Promise<Written> {
+  // If the key has another version than `required`, the check fails and this expiry is not used.
+  const current = keepTtl ? await kv.getEntry(key, { consistency: 'LINEARIZABLE' }) : undefined;
+  const expiresAtMs = current?.expiresAtMs;
   const transaction = kv.transaction();
   if (required || ifAbsent) transaction.check(key, required ?? 'absent');
-  if (value) transaction.put(key, value, { ttlMs });
+  if (value) transaction.put(key, value, expiresAtMs ? { expiresAtMs } : { ttlMs });
   else transaction.delete(key);
   const { result, version } = await marker.commit(
     transaction,
-    () => ({ markerTtlMs: marker.ttlMs }),
+    () => ({ markerTtlMs: marker.ttlMs, expiresAtMs }),
     (failure) => conditionError(412, key, failure),
   );
   const written = { version, requestId: marker.id };
+  if (result.expiresAtMs) return { ...written, expiresAtMs: result.expiresAtMs };
   // A commit does not report the value's expiry, and the value may be gone when the request is
   // repeated. So the expiry is computed from the marker's, whose TTL began at the same time.
   const markerExpiryMs = ttlMs === undefined ? undefined : await marker.readExpiry();

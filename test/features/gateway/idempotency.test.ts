@@ -8,6 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
+import { kvctlOk } from '../../support/kvctl.js';
 import { PATIENT } from '../../support/patient.js';
 import { collect } from '../../support/set-access.js';
 
@@ -85,6 +86,23 @@ test("an addition keeps the counter's expiry, and adding 0 creates nothing", asy
   expect(await kv.getEntry('ttl')).toMatchObject({ value: '2', expiresAtMs });
   expect((await send(0, 'zero', 'POST /v1/counters/zero?delta=0')).json).toEqual({ value: 0 });
   expect(await kv.get('zero')).toBeUndefined();
+});
+
+test('keepTtl keeps the expiry with and without an Idempotency-Key, as --keep-ttl does', async () => {
+  const line = 'PUT /v1/keys/code?keepTtl=true&ttl=9d';
+  const created = await gateways[0].call('PUT /v1/keys/code?ttl=1h');
+  const { expiresAt } = created.json;
+  const plain = await gateways[0].call(line, { headers: { 'if-match': created.headers.etag } });
+  expect(plain.json).toMatchObject({ expiresAt });
+  const options = { body: '1', headers: { 'if-match': plain.headers.etag } };
+  for (const via of [0, 1])
+    expect((await send(via, 'code', line, options)).json).toMatchObject({ expiresAt });
+  for (const command of ['cas code 1 2', 'put code 3 --if-value 2'])
+    await kvctlOk(`${command} --keep-ttl --timeout 40s`, { endpoints: cluster.endpoints });
+  expect(await kv.getEntry('code')).toMatchObject({
+    value: '3',
+    expiresAtMs: Date.parse(expiresAt as string),
+  });
 });
 
 const createLate = (via: number) =>

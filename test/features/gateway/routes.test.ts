@@ -377,6 +377,7 @@ describe('an error', () => {
     ],
     ['PUT /v1/keys/bad?ttl=30', 'ttl: must be a duration with a unit'],
     ['PUT /v1/keys/bad?ttl=1s&ttl=2s', 'ttl: must be given only once'],
+    ['PUT /v1/keys/bad?keepTtl=true', 'keepTtl: requires If-Match'],
     ['PUT /v1/keys/bad?key=other', 'key: is not a parameter'],
     ['PUT /v1/keys/bad?consistency=most', 'consistency: must be one of ONE'],
     ['PUT /v1/keys/bad%', 'key: has a %'],
