@@ -32,6 +32,8 @@ const REPLACEMENTS: Readonly<Record<string, string>> = {
 
 /** One run of a transaction's callback, from construction until `end`. */
 export class RunningCallback {
+  /** Whether the callback has made a request without `tx`. Such a read misses the writes of `tx`. */
+  hasBypassedTx = false;
   /** Fails the transaction. Undefined once the run has ended. */
   #fail: ((refusal: KvError) => void) | undefined;
 
@@ -63,6 +65,12 @@ export class RunningCallback {
     // next `run` enables it again.
     if (--runningCount === 0) current.disable();
   }
+}
+
+/** Notes that a call of a Kv is about to make a request. */
+export function noteRequest(): void {
+  const callback = RunningCallback.findEnclosing();
+  if (callback !== undefined) callback.hasBypassedTx = true;
 }
 
 /** Runs a synchronous update callback. Throws if it has tried to write, even without awaiting. */

@@ -17,6 +17,7 @@ import {
   checkVersion,
   checkInteger,
 } from '../api/checks.js';
+import { noteRequest } from '../api/running-callback.js';
 import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../api/types/options.js';
 import type { LockAgeOption } from './lock-age.js';
 
@@ -141,6 +142,7 @@ export function planRequest(
   options: (ReadOptions & PutOptions) | BatchOptions | undefined,
   expect: Uint8Array = NO_BYTES,
 ): RequestPlan {
+  noteRequest();
   if (options === undefined) {
     if (isLocal(base.level) && base.zone === '') throw missingZoneError(base.level);
     return expect.length === 0 ? base : { ...base, expect };

@@ -17,8 +17,9 @@ import {
   StreamTrimmedError,
   type ConsumedEvent,
   type Consumer,
+  type Kv,
 } from '../../../src/index.js';
-import { HOUR_MS, upTo } from '../../support/shared-store.js';
+import { all, HOUR_MS, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
 import { appendCommits, withThreeNodes, waitForLag, writesKey } from './helpers.js';
 
@@ -68,11 +69,10 @@ test('an idle consumer only renews its lock, and still notices a new stream', ()
   }));
 
 describe('apply', () => {
-  test("with batchSize 1 sees the earlier events' writes without tx, and may stop its consumer", () =>
+  test("sees the earlier events' writes without tx, and may stop its consumer", () =>
     withThreeNodes(async (kv, sim) => {
       await appendCommits(kv.stream('s'), 4);
       const consumer: Consumer = kv.stream('s').consume('c', {
-        batchSize: 1,
         async apply({ position }, tx) {
           tx.put(`model/${position}`, `${await kv.count('model/')}`);
           if (position === 2) await consumer.stop();
@@ -80,6 +80,49 @@ describe('apply', () => {
       });
       await waitForLag(sim, consumer, /* lag */ 1);
       expect(await kv.getMany(['model/2', 'model/3'])).toEqual(['2', undefined]);
+    }));
+
+  test.each<[string, (kv: Kv<string>) => Promise<unknown>]>([
+    ['get', (kv) => kv.get('last')],
+    ['scan', async (kv) => (await all(kv.scan({ prefix: 'last' })))[0]?.value],
+    ['snapshot', async (kv) => (await kv.snapshot(['last']))[0]?.value],
+    ['session', (kv) => kv.session().get('last')],
+    [
+      'cached',
+      (kv) => kv.cached({ key: 'last' }).then((copy) => copy.close().then(() => copy.get('last'))),
+    ],
+  ])('never acts on a %s that has missed the write of an earlier event', (_, readLast) =>
+    withThreeNodes(async (kv, sim) => {
+      using warn = vi.spyOn(process, 'emitWarning');
+      await appendCommits(kv.stream('s'), 9);
+      await using consumer = kv.stream('s').consume('c', {
+        async apply({ position }, tx) {
+          // Only some events read. One of them throws if its read is outdated.
+          const last = [2, 3, 7].includes(position) ? await readLast(kv) : undefined;
+          if (position === 7 && last !== '6') throw new Error('outdated');
+          if (last !== undefined) tx.put(`seen/${position}`, last as string);
+          tx.put('last', `${position}`);
+        },
+      });
+      await waitForLag(sim, consumer);
+      expect(await kv.getMany(['seen/2', 'seen/3', 'seen/7'])).toEqual(['1', '2', '6']);
+      expect(warn).not.toHaveBeenCalled();
+    }),
+  );
+
+  test('applies events in one transaction as long as they read only through tx', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 5);
+      const transactions = new Set<unknown>();
+      await using consumer = kv.stream('s').consume('c', {
+        async apply({ position }, tx) {
+          transactions.add(tx);
+          await tx.getMany(['sum', `model/${position}`]);
+          tx.put('sum', `${Number((await tx.get('sum')) ?? 0) + 1}`);
+        },
+      });
+      await waitForLag(sim, consumer);
+      expect([await kv.get('sum'), transactions.size]).toEqual(['5', 1]);
     }));
 
   test('may write 31 keys for each event, even if it modifies the event and catches errors', () =>

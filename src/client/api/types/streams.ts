@@ -193,8 +193,8 @@ export interface ConsumeOptions<E, V = unknown> {
   /** The maximum number of streams to work on at once, 1 to 1,000. Default: 16. */
   readonly concurrency?: number | undefined;
   /**
-   * The maximum number of events that `apply` gets in one transaction, 1 to 100. Set it to 1 if
-   * `apply` reads its earlier writes without `tx`, as a scan does. Default: 100.
+   * The maximum number of events that `apply` gets in one transaction, 1 to 100. An event that reads
+   * without `tx`, as a scan does, gets a transaction of its own. Default: 100.
    */
   readonly batchSize?: number | undefined;
   /** How soon another instance takes over after a crash, 100 to 86,400,000. Default: 10,000. */

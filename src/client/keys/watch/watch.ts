@@ -1,6 +1,7 @@
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
 import { checkFlag, checkSignal } from '../../api/checks.js';
+import { noteRequest } from '../../api/running-callback.js';
 import { buildScanRange } from '../bulk/scan-bounds.js';
 import { rethrowWithCallerStack } from '../../requests/caller-stack.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
@@ -128,6 +129,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   #start(): Plan {
+    noteRequest();
     checkOptions('watch', WATCH_OPTIONS, this.options);
     const { from = 'everything', expiry = false, signal } = this.options;
     if (checkFlag('expiry', expiry)) this.#decoder.enableExpiryEvents();

@@ -13,6 +13,7 @@ import { KvError } from '../../../../core/errors.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
 import { cloneJson } from '../../../api/entry.js';
 import { isResponseToAbort } from '../../../api/error-warnings.js';
+import { RunningCallback } from '../../../api/running-callback.js';
 import type { Kv } from '../../../api/types/kv.js';
 import type { Lock } from '../../../api/types/linearizable.js';
 import {
@@ -257,7 +258,7 @@ export class Delivery<E, V> {
       } catch (error) {
         if (batch.length === 1) throw error;
         const isApplicationError = error === this.#handlerError && !(error instanceof KvError);
-        if (isApplicationError && !progress.hasExceededKeyLimit && !signal.aborted)
+        if (isApplicationError && !signal.aborted)
           unreported.set((batch[progress.applied] as StreamEvent<unknown>).position, error);
         // If the commit failed, try single events. If `apply` failed, stop before its event.
         maxCount = progress.hasReturned ? 1 : Math.max(progress.applied, 1);
@@ -290,19 +291,22 @@ export class Delivery<E, V> {
     if (known) CallbackContext.assume(checkpoints, keys.checkpointKey, known.stored, known.version);
     const checkpoint = await checkpoints.get(keys.checkpointKey);
     if (!this.#isCurrent(checkpoint)) return;
+    const callback = RunningCallback.findEnclosing();
+    // Earlier events may have used up the transaction's keys. And only `tx` shows their writes.
+    const needsOwnTransaction = (): boolean =>
+      progress.applied > 0 &&
+      (CallbackContext.hasExceededKeyLimit(tx) || callback?.hasBypassedTx === true);
     for (const event of batch) {
       try {
         await apply?.(this.#decode(event), tx);
       } catch (error) {
-        progress.hasExceededKeyLimit = CallbackContext.hasExceededKeyLimit(tx);
-        this.#rethrowFromHandler(error, event);
+        if (!needsOwnTransaction()) this.#rethrowFromHandler(error, event);
       }
-      // Earlier events may have used up the transaction's keys, and `apply` may have caught the
-      // resulting error. Fail the batch, so that this event is retried with all keys available.
-      if (progress.applied > 0 && CallbackContext.hasExceededKeyLimit(tx))
-        throw new RangeError('keys');
+      // Whether `apply` has returned or thrown, the batch is repeated up to this event.
+      if (needsOwnTransaction()) throw new RangeError('the event must begin a transaction');
       progress.applied++;
-      if (connection.nowMs() > untilMs) break;
+      // After a read without `tx`, the next event would probably have to be repeated.
+      if (callback?.hasBypassedTx === true || connection.nowMs() > untilMs) break;
     }
     checkpoints.put(
       keys.checkpointKey,
@@ -419,7 +423,7 @@ export class Delivery<E, V> {
 }
 
 /** How far one run of a transaction's callback has come. */
-const NO_PROGRESS = { applied: 0, hasReturned: false, hasExceededKeyLimit: false };
+const NO_PROGRESS = { applied: 0, hasReturned: false };
 
 function createRollbackError(stream: string, position: number, length: number): KvError {
   const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore, or is partly deleted.`;
