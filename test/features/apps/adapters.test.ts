@@ -7,7 +7,7 @@ import { EventEmitter } from 'node:events';
 import { promisify } from 'node:util';
 import session from 'express-session';
 import fc from 'fast-check';
-import Keyv from 'keyv';
+import { Keyv } from 'keyv';
 import { describe, expect, test, vi } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
@@ -144,7 +144,7 @@ test('keyv 5: an adapter refuses a second namespace, whose clear would empty the
   expect(await first.get('k')).toBe(1);
 });
 
-test.each([{}, { serialize: undefined, deserialize: undefined }])(
+test.each<object>([{}, { serialize: undefined, deserialize: undefined }])(
   'keyv 5: the adapter takes all that keyv passes it (%o)',
   async (options) => {
     const store = new KeyvQuorate(shared.kv, { prefix: 'passed/' });

@@ -14,7 +14,7 @@ import { KvError, type BatchOperation, type BatchOptions } from '../../../src/in
 import { HOUR_MS, sharedStore } from '../../support/shared-store.js';
 
 type Session = Request['session'] & Record<string, unknown>;
-type Handler = (session: Session, request: Request, response: Response) => unknown;
+type Handler = (session: Session, request: Request) => unknown;
 
 const shared = sharedStore();
 const servers: Server[] = [];
@@ -42,9 +42,12 @@ async function startApp(options: Partial<session.SessionOptions> = {}) {
     const store = quorateStore(session, await shared.connect(), { prefix });
     const server = express()
       .use(session({ store, secret: 's', resave: false, saveUninitialized: false, ...options }))
-      .get('/:index', async (request, response) => {
+      .get('/:index', (request, response, next) => {
         const handler = handlers[Number(request.params.index)] as Handler;
-        response.json((await handler(request.session as Session, request, response)) ?? null);
+        Promise.resolve(handler(request.session as Session, request)).then(
+          (result) => response.json(result ?? null),
+          next,
+        );
       })
       .use((error: unknown, _request: Request, response: Response, _next: unknown) => {
         errors.push(error);

@@ -116,7 +116,7 @@ test('a cursor that is malformed, or comes with a position, is refused', () =>
 
 test('copies of an event keep its cursor, so a read continues after them', () =>
   withThreeNodes(async (kv) => {
-    const stream = kv.stream('s');
+    const stream = kv.stream<number>('s');
     await appendCommits(stream, 2);
     const [first] = await all(stream.read({ limit: 1 }));
     const asJson = JSON.parse(JSON.stringify(first)) as typeof first;

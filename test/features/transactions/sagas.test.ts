@@ -19,6 +19,8 @@ import { contentsOf } from '../backup/quiet-cluster.js';
 import { startClient, type Client } from '../apps/sim-client.js';
 import { callLike } from '../../sim/defects/wrap.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
+import { startTestStore } from '../../../src/testing/test-store.js';
+import { kvctl } from '../../support/kvctl.js';
 import { Gate, pauseAndLoseResponse } from './interference.js';
 
 /** The point for `clientKilledAt` at which a run is stored, but none of its steps has begun. */
@@ -452,4 +454,20 @@ describe('a saga', () => {
       expect(await saga.run('1', 0)).toMatchObject({ state: 'done' });
     }),
   );
+});
+
+test('kvctl saga show names the results that were omitted', async () => {
+  await using store = await startTestStore();
+  const steps = [
+    { name: 'small', run: () => 7 },
+    { name: 'large', run: () => 'x'.repeat(40_000) },
+  ];
+  await store.kv
+    .with({ timeoutMs: 40_000 })
+    .saga('s', steps, { onError() {} })
+    .run('1', 0);
+  const { stdout } = await kvctl('saga show s 1 -o json --timeout 40s', {
+    endpoints: [store.endpoints],
+  });
+  expect(JSON.parse(stdout)).toMatchObject({ results: { small: 7 }, omitted: ['large'] });
 });

@@ -19,9 +19,13 @@ export async function streams(kv: Kv): Promise<void> {
   assert.equal(await stream.length(), 2);
   const from: Q.StreamReadOptions = { from: 1, signal };
   const last: Q.StreamEvent<string> = { position: 1, event: 'b' };
-  assert.deepEqual(await all(stream.read(from)), [last]);
-  for await (const event of stream.watch(from)) {
-    assert.deepEqual(event, last);
+  const read = await all(stream.read(from));
+  assert.deepEqual(
+    read.map(({ position, event }) => ({ position, event })),
+    [last],
+  );
+  for await (const { position, event } of stream.watch(from)) {
+    assert.deepEqual({ position, event }, last);
     break;
   }
   const snapshot: Q.StreamSnapshot<number> = { state: 7, length: 2 };
