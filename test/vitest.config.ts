@@ -37,7 +37,7 @@ const HOSTS = ['system/hosts/**/*'];
 const KUBERNETES = ['system/kubernetes/**/*'];
 /** They need Linux, root, and system/image/sandbox.sh around them. */
 const IMAGE = ['system/image/**/*'];
-const FEATURES = ['features/**/*', 'released/{folders,sdk,answers}'];
+const FEATURES = ['features/**/*', 'released/{folders,application,sdk,answers}'];
 /** These folders each have a command of their own, whatever their files are named. */
 const OWN_COMMAND = [LONG, BROWSER, DISK, HOSTS, KUBERNETES, IMAGE];
 

@@ -1,4 +1,4 @@
-// Usage: node dist/test/released/record.js CHECKOUT
+// Usage: node dist/test/released/record.js CHECKOUT [application]
 //
 // Records the files of a release's folder (README.md). CHECKOUT is the repository at the release's
 // commit, installed and built.
@@ -9,6 +9,7 @@ import { apiFactsOf } from './api-facts.js';
 import { examplesOf, writeExchanges } from './exchanges.js';
 import { gatewayFactsOf } from './gateway-facts.js';
 import { PLACEMENT_FLAGS } from './placements.js';
+import { recordApplication } from './record-application.js';
 import { recordFolders } from './record-folders.js';
 import { rareExchanges } from './rare-exchanges.js';
 import { recordPlacement } from './record-placements.js';
@@ -34,6 +35,9 @@ const { version } = JSON.parse(readFileSync(join(checkout, 'package.json'), 'utf
 };
 const folder = join(FIXTURES, version);
 mkdirSync(folder, { recursive: true });
+
+await recordApplication(checkout, folder);
+if (process.argv[3] === 'application') process.exit();
 
 await recordSecured(checkout, folder);
 await recordStages(checkout, folder);
