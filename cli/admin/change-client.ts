@@ -3,15 +3,10 @@
 // carries out the change.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { CELLS_FEATURE } from '../../src/core/cluster/cells.js';
 import { KvError } from '../../src/core/errors.js';
 import { markIfPartial } from '../output/failure.js';
-import {
-  includesChange,
-  isCellChange,
-  type MemberChange,
-} from '../../src/core/members/member-change.js';
-import { createInitialList, MEMBER_LIST_FEATURE } from '../../src/core/members/member-list.js';
+import { includesChange, type MemberChange } from '../../src/core/members/member-change.js';
+import { createInitialList } from '../../src/core/members/member-list.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../src/io/messages/member-rpcs.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { withNode } from './node-reports.js';
@@ -47,8 +42,7 @@ export class ChangeClient {
 
   /** Asks the cluster to begin the change, or with `dryRun` only to validate it. */
   begin(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
-    const feature = isCellChange(change) ? CELLS_FEATURE : MEMBER_LIST_FEATURE;
-    return this.#callAnyMember((node) => node.changeMembers(change, dryRun), feature);
+    return this.#callAnyMember((node) => node.changeMembers(change, dryRun));
   }
 
   /**
@@ -123,10 +117,7 @@ export class ChangeClient {
    * Tries `use` on each known endpoint in turn, until it succeeds or fails with a non-retryable
    * error. If all endpoints fail, throws the most informative failure.
    */
-  async #callAnyMember<T>(
-    use: (node: UnaryClient) => Promise<T>,
-    feature = MEMBER_LIST_FEATURE,
-  ): Promise<T> {
+  async #callAnyMember<T>(use: (node: UnaryClient) => Promise<T>): Promise<T> {
     const longTimeoutSettings = {
       ...this.settings,
       timeoutMs: Math.max(this.settings.timeoutMs, MIN_TIMEOUT_MS),
@@ -134,18 +125,9 @@ export class ChangeClient {
     let failure: KvError | undefined;
     for (const endpoint of this.#endpoints) {
       try {
-        // First check, with the normal timeout, that the node responds and that the features of its
-        // release (`knows`) include `feature`.
-        await withNode(endpoint, this.settings, async (node) => {
-          const { members, knows = [], nodeId } = await node.describe();
-          for (const { address } of members) this.#endpoints.add(address);
-          if (knows.includes(feature)) return;
-          throw new KvError(
-            'NOT_SUPPORTED',
-            `the release on ${nodeId} does not support ${feature === CELLS_FEATURE ? 'adding or removing cells' : 'membership changes'}`,
-            { advice: `Nothing was changed. Upgrade ${nodeId} first.` },
-          );
-        });
+        // First check, with the normal timeout, that the node responds.
+        const { members } = await withNode(endpoint, this.settings, (node) => node.describe());
+        for (const { address } of members) this.#endpoints.add(address);
         return await withNode(endpoint, longTimeoutSettings, use);
       } catch (error) {
         // If the call to an earlier endpoint may have taken effect, the error must say so.

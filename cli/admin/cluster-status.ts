@@ -81,7 +81,7 @@ export function computeCounterRate(
   { before, report }: ObservedMember,
   count: (load: LoadStatus) => number,
 ): number | undefined {
-  if (!before?.load || !report?.load) return undefined;
+  if (!before || !report) return undefined;
   const seconds = Math.max(report.uptimeMs - before.uptimeMs, 1) / 1_000;
   return (count(report.load) - count(before.load)) / seconds;
 }
@@ -91,14 +91,14 @@ export function computeRecentDurations(
   { before, report }: ObservedMember,
   pick: (load: LoadStatus) => Durations[],
 ): Durations {
-  return before?.load && report?.load
+  return before && report
     ? subtractHistograms(pick(before.load), pick(report.load))
     : subtractHistograms([], []);
 }
 
 /**
  * Calls all members concurrently, and returns responses and failures by node id. A member that sent
- * no status, or whose release reports no load, fails without being called.
+ * no status fails without being called.
  */
 export async function queryAllNodesSettled<T>(
   settings: Settings,
@@ -109,8 +109,6 @@ export async function queryAllNodesSettled<T>(
   const queryOne = async ({ id, endpoint, report, reason }: ObservedMember): Promise<void> => {
     try {
       if (report === undefined) throw new KvError('UNAVAILABLE', reason ?? 'no answer');
-      if (!report.load)
-        throw new KvError('NOT_SUPPORTED', `release ${report.release} does not report this`);
       results.responses.set(id, await withNode(endpoint, settings, (client) => query(client, id)));
     } catch (error) {
       results.failures.set(id, requireKvError(error));

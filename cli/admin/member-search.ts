@@ -32,13 +32,7 @@ export interface StatusResponse {
 }
 
 /** A member, with the result of querying its status. */
-export interface NodeReport extends Member, StatusResponse {
-  /**
-   * Set if other nodes reach the member but this machine does not, and their release is too old to
-   * forward calls.
-   */
-  readonly isOutOfReach?: true;
-}
+export interface NodeReport extends Member, StatusResponse {}
 
 type SuccessfulResponse = StatusResponse & { readonly report: NodeStatusReport };
 
@@ -156,8 +150,8 @@ export class MemberSearch {
   }
 
   /**
-   * Two clusters may have the same `clusterId`, so this also compares the cluster identity. Old
-   * releases report an empty identity, which matches any.
+   * Two clusters may have the same `clusterId`, so this also compares the cluster identity. A node
+   * that does not know it yet reports an empty one, which matches any.
    */
   #isFromThisCluster(response: StatusResponse): response is SuccessfulResponse {
     const { clusterId, clusterIdentity = '' } = this.cluster;
@@ -174,17 +168,7 @@ export class MemberSearch {
     const forwarded = [...this.#responses.values()].find((each) =>
       each.endpoint.endsWith(`/${id}`),
     );
-    const contactId = this.#findNodeInContactWith(id)?.report.nodeId;
-    // A node whose release cannot forward calls responds with INCOMPATIBLE.
-    const isForwardingUnsupported = codeOf(forwarded) === 'INCOMPATIBLE';
-    if (
-      contactId !== undefined &&
-      isForwardingUnsupported &&
-      codeOf(direct) !== 'UNAUTHENTICATED'
-    ) {
-      const reason = `${direct.reason}. ${contactId} does reach it, but nodes before 0.4.0 cannot forward calls`;
-      return { ...direct, reason, failure: undefined, isOutOfReach: true };
-    }
+    if (codeOf(direct) === 'INCOMPATIBLE') return direct;
     // Behind a tunnel, no address in the member list works from this machine, so the direct failure
     // says nothing about the member. Report a responding node's view of the member instead.
     const addresses = new Map(this.cluster.members.map((each) => [each.id, each.address]));

@@ -31,11 +31,7 @@ export async function readEvents(
   const responses = await queryAllNodes(settings, status, async (client, id) => {
     const cachedEvents = cache.get(writerByNode.get(id)) ?? [];
     const lastSequence = cachedEvents.at(-1)?.sequence ?? 0;
-    // Each event has a sequence number. Nodes of earlier releases ignore `lastSequence` and send
-    // all their events, so filter here too.
-    const newEvents = (await client.events(lastSequence)).events.filter(
-      ({ sequence }) => sequence > lastSequence,
-    );
+    const { events: newEvents } = await client.events(lastSequence);
     // Keep only the newest lines, as many as the node itself retains.
     const events = [...cachedEvents, ...newEvents].slice(-MAX_RETAINED_LOG_LINES);
     cache.set(writerByNode.get(id), events);

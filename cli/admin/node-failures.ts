@@ -2,7 +2,7 @@
 // printing its results. A node's `report` is its status, or undefined if it did not respond.
 
 import { unavailableError, type CommandFailure } from '../output/failure.js';
-import { chooseUnreachableAdvice, type NodeReport } from './node-reports.js';
+import type { NodeReport } from './node-reports.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
 export const UNREACHABLE_NODE_ADVICE =
@@ -16,7 +16,7 @@ export function requireAllResponded(
   if (missing.length === 0) return;
   throw unavailableError(
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
-    chooseUnreachableAdvice(nodes, advice),
+    advice,
   );
 }
 

@@ -41,6 +41,6 @@ export function computeNodeLoad(node: ObservedMember) {
     hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
     memoryBytes: report?.memoryBytes,
     // The node's `memory` setting. Early releases report 0.
-    memoryBudgetBytes: report?.load?.resources.memorySettingBytes || undefined,
+    memoryBudgetBytes: report?.load.resources.memorySettingBytes || undefined,
   };
 }

@@ -210,27 +210,12 @@ export async function fetchNodeStatus(name: string, settings: Settings) {
   const cluster = await fetchWelcome(settings);
   const fullTimeoutSettings = { ...settings, statusTimeoutMs: settings.timeoutMs };
   const [found] = await withMembers(fullTimeoutSettings, cluster, [name], (each) => each);
-  const { endpoint, address, report, failure, reason, isOutOfReach } = found as NodeReport;
+  const { endpoint, address, report, failure, reason } = found as NodeReport;
   // An endpoint of the form `HOST:PORT/ID` forwards to the member. Keep only `HOST:PORT`.
   const through = endpoint === address ? undefined : endpoint.replace(/\/.*/, '');
   if (report !== undefined) return { endpoint: address, address, through, status: report };
   if (failure instanceof KvError) throw failure;
-  const details = isOutOfReach ? { advice: OUT_OF_REACH_ADVICE } : {};
-  throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`, details);
-}
-
-const OUT_OF_REACH_ADVICE =
-  'The cluster can reach the node, but kvctl cannot. Add a reachable address for it to --endpoints, run kvctl on the same network as the nodes, or upgrade them.';
-
-/**
- * Returns the advice to show for unreachable nodes. If the cluster can reach all of them and only
- * kvctl cannot, the advice says so. Otherwise it is `advice`.
- */
-export function chooseUnreachableAdvice(nodes: readonly NodeReport[], advice: string): string {
-  const unreachable = nodes.filter(({ report }) => report === undefined);
-  const isOnlyKvctlCutOff =
-    unreachable.length > 0 && unreachable.every(({ isOutOfReach }) => isOutOfReach);
-  return isOnlyKvctlCutOff ? OUT_OF_REACH_ADVICE : advice;
+  throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`);
 }
 
 /**

@@ -19,7 +19,7 @@ type WithOptionalReport = { readonly report: NodeStatusReport | undefined };
  * report it.
  */
 export function msSinceLastPing({ report }: WithReport, peerId: string): number | undefined {
-  return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
+  return report.load.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
 }
 
 /**
@@ -39,7 +39,7 @@ export function listReachablePeers({ report }: WithOptionalReport): ReadonlySet<
   const ids = new Set(
     report.peers.flatMap(({ nodeId, state }) => (state === 'connected' ? nodeId : [])),
   );
-  const { dropTo = [], dropFrom = [] } = report.conditions?.injected ?? {};
+  const { dropTo, dropFrom } = report.conditions.injected;
   for (const id of [...dropTo, ...dropFrom]) ids.delete(id);
   reachableCache.set(report, ids);
   return ids;

@@ -74,7 +74,7 @@ export function reporterAddressOf(node: ObservedMember): string {
  */
 export function checkStaleCopies(status: ClusterStatus): Finding[] {
   const reportedByMembers = listResponding(status)
-    .flatMap(({ report }) => report.conditions?.refusedCopies ?? [])
+    .flatMap(({ report }) => report.conditions.refusedCopies)
     .map(({ nodeId, address }) => buildStaleCopyFinding(nodeId, address));
   const respondedToKvctl = status.nodes.filter(isStaleCopy).map((node) => {
     const { id, address } = node;

@@ -6,18 +6,11 @@ import { RESTART_WAIT_MS } from '../../src/core/maintenance-timing.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { isDiskHung } from './verdict.js';
 
-/**
- * Nodes before 0.11.0 keep reporting why they last failed to unlock keys, even after the failure
- * has ended. The reason is therefore ignored unless some key has been locked for this long.
- */
-const MIN_BLOCKED_MS = 1_000;
-
 /** Tells the operator why a replica that is down must be brought back quickly. */
 export const RESTART_WAIT_TEXT = `If a replica has restarted and lacks the transaction, a majority waits only ${RESTART_WAIT_MS / 1_000} s for the others. It then aborts the transaction, even if that was acknowledged.`;
 
 /** Returns why the node cannot unlock the keys of its transactions, or undefined if it can. */
 export function findUnlockFailure({ transactions }: NodeStatusReport): string | undefined {
-  if (transactions === undefined || transactions.oldestIntentMs < MIN_BLOCKED_MS) return undefined;
   return transactions.obstacle || undefined;
 }
 

@@ -27,10 +27,8 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
     olderNodes.every((node) => featuresOf(node).knows.includes(name)),
   );
   const respondingText = unreachable.length === 0 ? 'all nodes' : joinIds(responding);
-  const lines = [
-    `Features supported by ${respondingText}: ${commonFeatures.join(', ') || 'those of release 0.1.0'}`,
-  ];
-  const pending = responding.flatMap(({ report }) => report?.upgrade?.pending ?? []);
+  const lines = [`Features supported by ${respondingText}: ${commonFeatures.join(', ')}`];
+  const pending = responding.flatMap(({ report }) => report?.upgrade.pending ?? []);
   const needs = responding.flatMap((node) => featuresOf(node).needs);
   const conditionText =
     unreachable.length === 0 ? '' : ` when ${joinIds(unreachable)} can be reached`;

@@ -39,7 +39,7 @@ export interface Finding {
  * (`loop.worstMs`) is not blamed on the disk. A node with a hung disk still reports `serving`.
  */
 export function isDiskHung({ load }: RespondingMember['report']): boolean {
-  return load !== undefined && load.disk.committingMs > HUNG_COMMIT_MS + load.loop.worstMs;
+  return load.disk.committingMs > HUNG_COMMIT_MS + load.loop.worstMs;
 }
 
 /**

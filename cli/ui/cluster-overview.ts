@@ -91,7 +91,7 @@ function buildNodeRow(node: ObservedMember, haltedState: string | undefined): No
 
 function describeFaults({ report }: ObservedMember): readonly string[] {
   // A report without structured `conditions` offers only the node's own descriptions.
-  if (report?.conditions === undefined) return report?.faults ?? [];
+  if (report === undefined) return [];
   // `dropTo` and `dropFrom` list the nodes to and from which messages are dropped.
   const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
   const cut = [...new Set([...dropTo, ...dropFrom])].sort();

@@ -199,7 +199,7 @@ export class ClusterPoller {
         // it, so a failure is ignored.
         const [welcome, slow] = await Promise.all([
           node.describe(),
-          lastResponse?.report?.load && node.slow().catch(() => undefined),
+          lastResponse?.report && node.slow().catch(() => undefined),
         ]);
         return { ...response, welcome, slow, describedAtMs: nowMs };
       });

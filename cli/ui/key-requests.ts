@@ -164,7 +164,7 @@ async function sendTraced(
         return { failure: errorView(error), receipt: error.receipt };
       });
     const tookMs = performance.now() - startedAtMs;
-    // Only an admin may read traces, and older nodes have none. The receipt then lacks the times.
+    // Only an admin may read traces. For others, the receipt lacks the times.
     const trace = receipt && (await node.trace(traceId).catch(() => undefined));
     const spans = trace?.spans ?? [];
     return {

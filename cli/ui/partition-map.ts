@@ -22,10 +22,6 @@ export function comparePartitions(
 ): Partition[] {
   const currentDigest = createDigestLookup(status);
   const previousDigest = previous && createDigestLookup(previous);
-  const nodeDigests = new Set(status.nodes.map(({ report }) => report?.digest ?? ''));
-  // Nodes of release 0.2.0 report no digests per partition, only one of all their data. If that
-  // digest is the same on all nodes, every partition is equal.
-  const isAllEqual = nodeDigests.size === 1 && !nodeDigests.has('');
   const nodes = new Map(listResponding(status).map((node) => [node.id, node]));
   return listReplicaIdSets(status).map((ids, partition): Partition => {
     // The fingerprint hashes each replica's state, connections and data. The page reloads the keys
@@ -41,8 +37,6 @@ export function comparePartitions(
       );
     });
     const fingerprint = hash32(Buffer.from(replicaStates.join()));
-    if (isAllEqual)
-      return { state: 'equal', groups: [ids.toSorted()], notCompared: [], fingerprint };
     // Groups the replicas by digest. Those that reported none end up under `undefined`.
     const byDigest = new Map<string | undefined, string[]>();
     for (const id of ids.toSorted()) {

@@ -19,7 +19,7 @@ import { reaches } from '../admin/peers.js';
 /**
  * How long a node may wait for replicas across a network partition. Without this limit, a node that
  * has not noticed the partition yet would wait until the call's deadline. Shortening the deadline
- * instead would make the call fail on a busy machine. Nodes before 0.3.0 ignore this limit.
+ * instead would make the call fail on a busy machine.
  */
 const PARTITIONED_WAIT_MS = 500;
 /**

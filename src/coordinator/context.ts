@@ -77,8 +77,8 @@ export interface CoordinatorOptions extends PeerStateOptions {
   /** Tracks which replicas have lost data. */
   readonly incarnations: IncarnationChanges;
   /**
-   * Tells whether transactions may be used yet. A node of an earlier release could overwrite an
-   * intent, so transactions stay disabled until all nodes have been upgraded.
+   * Tells whether transactions may be used yet. They change the stored format, so they stay
+   * disabled until the cluster is finalized.
    *
    * - `report.final` lists the features that are enabled ("finalized") on this node.
    * - `isNew` is true if the node started with an empty data folder. A new cluster soon enables its
@@ -86,8 +86,6 @@ export interface CoordinatorOptions extends PeerStateOptions {
    * - `mayBeBehind` is true while the node may not know what the cluster has finalized.
    */
   readonly features: Pick<NodeFeatures, 'report' | 'isNew' | 'mayBeBehind'>;
-  /** Returns the features that a member's release supports. */
-  readonly featuresSupportedBy: NodeFeatures['featuresSupportedBy'];
   /**
    * `peek` returns how long the local record of a distributed lock has been unchanged. Clients use
    * that age to tell whether the lock's lease has run out.

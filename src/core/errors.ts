@@ -70,7 +70,7 @@ export const ERROR_CODES = {
   },
   INCOMPATIBLE: {
     retryable: false,
-    advice: 'The two sides speak different protocol versions. Upgrade the older one.',
+    advice: 'The two sides run releases that do not work together. Upgrade the older one.',
   },
   PLACEMENT_CHANGED: {
     retryable: true,
@@ -181,7 +181,7 @@ export class KvError extends Error {
 
   /**
    * For INVALID_ARGUMENT, the name of the invalid argument or option. It is taken from the start of
-   * the message, where nodes of every release put it.
+   * the message, where nodes put it.
    */
   get field(): string | undefined {
     return this.code === 'INVALID_ARGUMENT' ? /^([^\s:]+): /.exec(this.message)?.[1] : undefined;

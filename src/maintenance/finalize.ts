@@ -244,31 +244,16 @@ export class Finalizer extends Task<FinalizerOptions> {
     members: readonly Peer[],
     deadlineMs: number,
   ): Promise<RpcResponse<'finalize'>[]> {
-    const { features } = this.options.replica;
-    // Check the features from the handshakes first, because release 0.1.0 cannot respond to the
-    // request below.
-    const connected = members.filter((member) => member.connected);
-    this.#requireSupport(goal, connected, ({ nodeId }) => features.featuresSupportedBy(nodeId));
     // `NOT_FINALIZED` names no features, so this request only reads each member's state.
     const responses = await this.#callAll(members, NOT_FINALIZED, deadlineMs, {
       advice: goal.adviceIfUnchanged,
     });
-    this.#requireSupport(goal, members, (_, index) => responses[index]?.features.knows);
-    return responses;
-  }
-
-  #requireSupport(
-    goal: Goal,
-    members: readonly Peer[],
-    featuresSupportedBy: (member: Peer, index: number) => readonly string[] | undefined,
-  ): void {
     const outdatedIds = members
       .filter(
-        (member, index) =>
-          listMissing(featuresSupportedBy(member, index) ?? [], goal.features).length > 0,
+        (_, index) => listMissing(responses[index]?.features.knows ?? [], goal.features).length > 0,
       )
       .map(({ nodeId }) => nodeId);
-    if (outdatedIds.length === 0) return;
+    if (outdatedIds.length === 0) return responses;
     throw new KvError(
       'NOT_SUPPORTED',
       `an earlier release still runs on ${outdatedIds.join(', ')}`,

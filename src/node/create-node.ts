@@ -25,7 +25,6 @@ import { openLocalReplica, type LocalReplica } from '../replica/local-replica.js
 import { Finalizer } from '../maintenance/finalize.js';
 import { ChangeRequests } from '../maintenance/members/change-requests.js';
 import { Reconfiguration } from '../maintenance/members/reconfiguration.js';
-import { MemberFeatures } from '../maintenance/members/member-features.js';
 import { PeerConnections } from '../maintenance/members/peer-connections.js';
 import { AddressBook } from '../maintenance/members/address-book.js';
 import type { NodeSettings, NodePorts } from '../maintenance/node-ports.js';
@@ -69,8 +68,7 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
   // With TLS, load the cluster's access rules (roles and revocations), and keep them up to date.
   const access = revocations && (await openAccessWatch(replica, revocations, ports, readInternal));
   const addresses = await AddressBook.load(replica, settings);
-  const memberFeatures = await MemberFeatures.load(replica);
-  node = new Node(settings, ports, clusterId, replica, access, addresses, memberFeatures);
+  node = new Node(settings, ports, clusterId, replica, access, addresses);
   node.start();
   return node;
 }
@@ -115,8 +113,6 @@ export class Node {
     readonly replica: LocalReplica,
     readonly access: AccessWatch | undefined,
     private readonly addresses: AddressBook,
-    /** The features that each member's release supports, as last saved. */
-    private readonly memberFeatures: MemberFeatures,
   ) {
     const { clock, timers, random, log } = ports;
     const { node: nodeId, maxDriftMs, maxValueBytes, timing } = settings;
@@ -164,7 +160,6 @@ export class Node {
       sharedWith: this.connections.sharedWith,
       confirmedWallMs: () => this.clockWatch.confirmedWallMs(),
       memberStatuses: () => this.connections.gossip.memberStatuses(),
-      allMembersHave: (feature) => memberFeatures.allHave(feature),
       mayRepair: (...args) => this.reconfiguration.mayRepair(...args),
       findCommittingKeys: (deadlineMs) => transactions.running.collectKeyHashes(deadlineMs),
       requests: {
@@ -265,7 +260,6 @@ export class Node {
       onIntroductionResponse: (id, response) =>
         this.#bootstrap.onIntroductionResponse(id, response),
       onPeerServing: (id) => {
-        this.memberFeatures.save();
         this.#identityAgreement.changed();
         this.finalizer.changed();
         this.maintenance.onConnected(id);
@@ -292,7 +286,6 @@ export class Node {
       },
       incarnations: replica.peerMemory,
       features: replica.features,
-      featuresSupportedBy: (id) => replica.features.featuresSupportedBy(id),
       lockAges: replica.lockAges,
       staging: {
         replica,

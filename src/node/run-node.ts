@@ -218,7 +218,6 @@ async function startOnce(
   const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(linkOptions, security, log);
   const loopback = new LoopbackNameCheck(options.listen, log);
-  let isMember = false;
   const stopLoggingAssertions = logFailedAssertions(log);
   const node = await createNode(
     { ...options, ...clusterSettings, ...deriveSelfSettings(options) },
@@ -232,11 +231,6 @@ async function startOnce(
       // Called with each new member list. `list.next` is the list that a planned change leads to.
       onList({ list }) {
         void loopback.update([...list.members, ...(list.next?.members ?? [])]);
-        const wasMember = isMember;
-        isMember = list.members.some(({ id }) => id === options.node);
-        // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read
-        // the member list only when they connect.
-        if (wasMember && !isMember) server?.drainClients();
         // Nothing needs saving while the next start can derive the list and the id from the flags:
         // the list is still the initial one (version 1), and no seed or file has supplied the id.
         const followsFromFlags = list.version <= 1 && clusterSettings.clusterId === undefined;
@@ -453,14 +447,6 @@ function createAccessControl(
 ): AccessControl {
   return {
     roles: () => node.access?.roles,
-    // The members whose release does not support custom roles (the feature 'access').
-    membersWithoutRoles: () =>
-      node
-        .buildWelcome()
-        .members.map(({ id }) => id)
-        .filter(
-          (id) => node.replica.features.featuresSupportedBy(id)?.includes('access') === false,
-        ),
     revocations,
     audit,
     onRateLimited(role) {

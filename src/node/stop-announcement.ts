@@ -9,8 +9,8 @@ import type { StopIntent } from '../wire/messages/reports.js';
  */
 export const STOP_INTENT_TTL_MS = 30_000;
 
-/** Stands in for the reason for waiting, which releases before 0.10.0 do not send. */
-export const UNSTATED_REASON = 'it is not safe yet';
+/** Stands in for the reason for waiting, if the caller gives none. */
+const UNSTATED_REASON = 'it is not safe yet';
 
 /**
  * Stores the announcements with which `kvctl cluster prepare-stop` coordinates planned node stops:

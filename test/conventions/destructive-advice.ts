@@ -88,10 +88,7 @@ export const ADVICE: readonly Advice[] = [
     words: /kvctl cluster (?:rescue|remove|replace)|with --absent \$|add --yes/,
     tests: {
       'cli/commands/cluster/run-change.ts': folders('without an absent node'),
-      'cli/commands/cluster/cell-preview.ts': [
-        'system/long/cells',
-        'added cells survive a downgrade',
-      ],
+      'cli/commands/cluster/cell-preview.ts': ['system/long/cells', 'added cells survive restarts'],
       'cli/admin/findings/cell-findings.ts': [
         'features/fault-tolerance/cells',
         'makes the cells whole',

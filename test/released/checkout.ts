@@ -3,6 +3,7 @@ import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { ROOT } from '../support/paths.js';
+import { LATEST, RELEASED } from './releases.js';
 
 const CACHE = join(homedir(), '.cache', 'quorate');
 
@@ -30,6 +31,11 @@ export function builtCheckout(ref: string): string {
   execFileSync('npm', ['run', '--silent', 'build'], { cwd: draft, stdio: ['ignore', 2, 2] });
   renameSync(draft, checkout);
   return checkout;
+}
+
+/** Like {@link builtCheckout}, for the latest release. */
+export function builtLatest(): string {
+  return builtCheckout(RELEASED[LATEST]);
 }
 
 export function kvctlOf(checkout: string): string {

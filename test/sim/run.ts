@@ -27,7 +27,7 @@ import { drawShape, type Shape, type ShapeOptions } from './world/shape.js';
 import { Trace } from './world/trace.js';
 import { COMMON_WORKLOADS, ORDINARY_WORKLOADS, type WorkloadName } from './clients/workload.js';
 import { World } from './world/world.js';
-import { mixReleases, operateUpgrade } from './world/upgrades.js';
+import { installEarlierRelease, operateUpgrade } from './world/upgrades.js';
 import { checkWatch } from './check/watches.js';
 import { SimWatcher } from '../features/watch/sim-watcher.js';
 import { SimBackups } from '../features/backup/sim-backups.js';
@@ -230,7 +230,7 @@ async function runPhases(
 ): Promise<void> {
   const { kernel, shape } = world;
   if (shape.hasRegions) separateRegions(world);
-  if (shape.upgrades) mixReleases(world);
+  if (shape.upgrades) installEarlierRelease(world);
   for (const node of world.nodes) node.start();
   await until(world, 'every node serves', START_WITHIN_MS, () =>
     world.members.nodes.every(

@@ -48,7 +48,9 @@ import type { NodeRepairs } from '../../src/wire/server/cluster-service.js';
 import type { GrpcServer } from '../../src/wire/server/grpc-server.js';
 import type { PeerLink } from '../../src/wire/links/peer-link.js';
 import type { InjectedFaults } from '../../src/wire/links/link-faults.js';
-import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
+import { v1 } from '../../src/wire/messages/messages.js';
+import { plainMessage } from '../../src/wire/messages/plain-message.js';
+import { NO_FAULT_SETTINGS, type NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { HEALTH_SERVICES } from '../../src/wire/messages/services.js';
 import { idleObserver } from '../features/observability/idle-observer.js';
 import { KvError } from '../../src/core/errors.js';
@@ -315,6 +317,7 @@ export interface FakeNodeOptions {
   readonly sizes?: RecordSizes;
   /** The finalized features. A test may add to them while the node runs. */
   readonly needs?: readonly string[];
+  readonly knows?: readonly string[];
   readonly clusterName?: string;
   readonly clusterIdentity?: string;
   readonly members?: readonly Member[];
@@ -377,7 +380,7 @@ export function welcomeOf(clusterName = 'test', members = MEMBERS): Welcome {
 export async function startFakeNode(options: FakeNodeOptions = {}): Promise<FakeNode> {
   const coordinator = new FakeCoordinator();
   const replica = new FakeReplica();
-  const { clusterIdentity = '', needs = [] } = options;
+  const { clusterIdentity = '', needs = [], knows = KNOWN_FEATURES } = options;
   const welcome = { ...welcomeOf(options.clusterName, options.members), clusterIdentity };
   const server = await startServer({
     ...STANDALONE_SERVER,
@@ -389,9 +392,9 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
       wrapBackend: <T>(backend: T) => backend,
       wrapLocalReplica: <T>(local: T) => local,
     }),
-    welcome: () => ({ ...welcome, needs }),
-    release: '0.1.0',
-    status: () => STATUS,
+    welcome: () => ({ ...welcome, knows, needs }),
+    release: '0.11.0',
+    status: () => ({ ...STATUS, upgrade: { ...STATUS.upgrade, knows } }),
     needs: () => needs,
     finalize: async () => [],
     repairs: options.repairs ?? NO_REPAIRS,
@@ -408,13 +411,34 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
   return { server, coordinator, replica, endpoint: server.address };
 }
 
+const NO_DURATIONS = new v1.Durations();
+/** Every field of these messages is 0 or empty. */
+const EMPTY_SECTIONS = plainMessage({
+  transactions: new v1.TransactionsStatus(),
+  snapshots: new v1.SnapshotsStatus(),
+  watches: new v1.WatchesStatus(),
+  load: new v1.LoadStatus({
+    disk: new v1.DiskLoad({
+      wait: NO_DURATIONS,
+      lookup: NO_DURATIONS,
+      sync: NO_DURATIONS,
+      reads: NO_DURATIONS,
+    }),
+    loop: new v1.LoopLoad({ delay: NO_DURATIONS }),
+    resources: new v1.Resources(),
+  }),
+  conditions: new v1.Conditions({ injected: NO_FAULT_SETTINGS, stopIntent: 'none' }),
+}) as Pick<NodeStatusReport, 'transactions' | 'snapshots' | 'watches' | 'load' | 'conditions'>;
+
 /** A sample status report. Its values are arbitrary. */
 export const STATUS: NodeStatusReport = {
+  ...EMPTY_SECTIONS,
+  upgrade: { knows: KNOWN_FEATURES, needs: [], final: [], pending: [] },
   nodeId: 'n1',
   clusterName: 'test',
   clusterId: 'id',
   clusterIdentity: '00112233445566778899aabbccddeeff',
-  release: '0.1.0',
+  release: '0.11.0',
   state: 'quarantined',
   reason: 'its clock is off',
   uptimeMs: 5,

@@ -1,6 +1,7 @@
 import { connect, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
 import { FrameWriter } from '../../src/wire/messages/frame-writer.js';
-import { PROTOCOL_VERSION, type v1 } from '../../src/wire/messages/messages.js';
+import { buildClientHello } from '../../src/wire/messages/handshake.js';
+import { type v1 } from '../../src/wire/messages/messages.js';
 import { KV_SERVICE } from '../../src/wire/messages/services.js';
 
 /** A connection whose calls send only what a test writes, and read only if the test does. */
@@ -19,7 +20,7 @@ export class RawConnection implements Disposable {
   /** Opens a channel, and sends a `Hello` and then these bytes. */
   channel(bytes: Uint8Array): ClientHttp2Stream {
     const stream = this.call(KV_SERVICE.channel.path);
-    const hello = new FrameWriter().hello({ protocol: PROTOCOL_VERSION });
+    const hello = new FrameWriter().hello(buildClientHello());
     stream.write(Buffer.concat([...hello.toGrpcChunks(), bytes]));
     return stream;
   }

@@ -67,27 +67,16 @@ export function decodeStoredAccess(stored: Uint8Array | undefined): AccessRecord
   }
 }
 
-/** Returns the status of each node and the cluster's time. Throws if a node would ignore roles. */
-export async function queryNodesRequiringRoles(settings: Settings): Promise<NodesAndTime> {
+/** Returns the status of each node and the cluster's time. */
+export async function fetchNodesAndTime(settings: Settings): Promise<NodesAndTime> {
   const { cluster, nodes } = await fetchClusterStatus(settings);
-  // `upgrade.knows` lists the features of a node's release. Current nodes make this check too, but
-  // a node of an earlier release would store the access record as an ordinary value.
-  const nodesWithoutRoles = nodes.filter(
-    ({ report }) => report && report.upgrade?.knows.includes('access') !== true,
-  );
-  if (nodesWithoutRoles.length > 0) {
-    const message = `the release on ${idsOf(nodesWithoutRoles).join(', ')} would ignore roles and revocations`;
-    throw new KvError('NOT_SUPPORTED', message, {
-      advice: 'Nothing was changed. Upgrade all nodes first.',
-    });
-  }
   const { wallMs } = nodes.find(({ report }) => report?.state === 'serving')?.report ?? cluster;
   return { nodes, wallMs };
 }
 
 /** Stores the change, waits until every node has applied it, and prints the result. */
 export async function changeAccess(settings: Settings, change: AccessChange): Promise<void> {
-  const cluster = await queryNodesRequiringRoles(settings);
+  const cluster = await fetchNodesAndTime(settings);
   if (change.isDryRun) return previewAccess(settings, change, cluster);
   const { nodes } = cluster;
   const { version, changes, removed } = await withKv(settings, (kv) =>
@@ -205,9 +194,7 @@ export function waitUntilInForce(
   change: AccessChange,
 ): Promise<string | undefined> {
   const { revokes } = change;
-  const { id, address, endpoint, report, isOutOfReach, reason: unreachableReason } = member;
-  // Out of reach: other nodes reach the member but kvctl has no route to it, so polling is futile.
-  if (isOutOfReach) return Promise.resolve(unreachableReason);
+  const { id, address, endpoint, report } = member;
   const deadlineMs = performance.now() + APPLY_TIMEOUT_MS;
   const revokesSelf = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
   return withNode(endpoint, settings, async (node) => {

@@ -19,7 +19,7 @@ const UNKNOWN_ISSUE_TIME = 0;
 /**
  * Returns the start of each certificate that must keep working, by name: those of all members
  * and the one that this command runs with. The time is unknown for a member that is down, is
- * joining, has no identity file yet, or is older than 0.6.0.
+ * joining, or has no identity file yet.
  */
 export function listEssentialCertificates(
   nodes: readonly NodeReport[],

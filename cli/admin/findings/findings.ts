@@ -57,7 +57,7 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   const hidesAddresses =
     listResponding(status).length > 0 && listResponding(status).every(isStaleCopy);
   const unreachable = status.nodes.filter(
-    (node) => isUnreachable(node, status) && !(hidesAddresses && node.address === NO_ADDRESS),
+    (node) => !node.report && !(hidesAddresses && node.address === NO_ADDRESS),
   );
   const all = [
     ...checkStaleCopies(status),
@@ -87,20 +87,9 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   return [...new Set(ordered)];
 }
 
-/**
- * Whether a member sent no status. There is one exception: kvctl has no route to the member
- * (`isOutOfReach`), but other nodes are in contact with it.
- */
-function isUnreachable(
-  { id, report, isOutOfReach }: ObservedMember,
-  status: ClusterStatus,
-): boolean {
-  return !report && !(isOutOfReach && listNodesInContactWith(status, id).length > 0);
-}
-
 /** Builds the finding for a member that sent no status, naming the most likely cause. */
 function diagnoseUnreachable(
-  { id, address, reason = '', failure, isOutOfReach }: ObservedMember,
+  { id, address, reason = '', failure }: ObservedMember,
   status: ClusterStatus,
 ): Finding {
   const buildFinding = (trouble: string, sentence: string, advice: string): Finding => ({
@@ -118,6 +107,8 @@ function diagnoseUnreachable(
       `Check DNS, the member list, and that ${id} has the cluster's --cells and --key-groups settings: its log names any difference. If ${id} lost its data folder and started a new cluster, see cluster/docs/recovery.md.`,
     );
   }
+  if (failure?.code === 'INCOMPATIBLE')
+    return buildFinding('mixed-releases', `${id} cannot be examined: ${reason}.`, failure.advice);
   if (failure?.code === 'UNAUTHENTICATED') {
     return buildFinding(
       'identity-refused',
@@ -144,7 +135,7 @@ function diagnoseUnreachable(
       'If its log says that too many files are open, raise LimitNOFILE. Otherwise, check its disk and the network path to it.',
     );
   }
-  if (!isOutOfReach && isConnectionRefused) {
+  if (isConnectionRefused) {
     return buildFinding(
       'node-down',
       `${id} is not running${adviceIfRunning ? ', or listens elsewhere' : ''}: ${address} refuses connections.`,
@@ -176,7 +167,7 @@ function findDialedAddress(status: ClusterStatus, id: string): string | undefine
 
 /** Returns `nodeId` if that member is unreachable, for use as the `because` of a finding. */
 function idIfUnreachable(status: ClusterStatus, nodeId: string): string | undefined {
-  return status.nodes.find((node) => node.id === nodeId && isUnreachable(node, status))?.id;
+  return status.nodes.find((node) => node.id === nodeId && !node.report)?.id;
 }
 
 /**
@@ -216,7 +207,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
     listResponding(status).some((each) => each.report.repair.corruptKeys > 0);
   // Set if other members reject the node because its release is too old.
   const rejection = explainRejection(node, status.nodes);
-  if (report.conditions?.folderGone) {
+  if (report.conditions.folderGone) {
     yield {
       ...failure,
       trouble: 'folder-gone',
@@ -326,7 +317,7 @@ function* checkReplicaSync(
       sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.`,
       advice: `Start all replicas, and wait for the repair. Only if the records are still damaged after that, discard them with kvctl repair --node ${id} --accept-loss.`,
     };
-  for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
+  for (const { nodeId, repairedAgoMs } of report.load.peers) {
     if (repairedAgoMs <= MAX_UNREPAIRED_MS || report.memberChange?.change) continue;
     const pairText = [id, nodeId].sort().join(' and ');
     // Round down to minutes, so that both replicas produce the same sentence.
@@ -393,7 +384,7 @@ function* checkMemberChange(status: ClusterStatus): Iterable<Finding> {
   if (node === undefined) return;
   // `obstacle` is the reason why the change is waiting for that node, or empty.
   const awaited = status.nodes.filter(
-    (each) => isUnreachable(each, status) || each.report?.memberChange?.obstacle,
+    (each) => !each.report || each.report?.memberChange?.obstacle,
   );
   const names = joinNames(awaited.map(({ id }) => id)) || 'the joining or leaving nodes';
   yield {

@@ -173,6 +173,6 @@ function minAvailableShare(report: readonly Tolerance[], { level, field }: Goal)
  */
 function findLevelsInUse(status: ClusterStatus): Set<string> {
   if (isLocalCluster(status)) return new Set();
-  const durations = listResponding(status).flatMap(({ report }) => report.load?.durations ?? []);
+  const durations = listResponding(status).flatMap(({ report }) => report.load.durations);
   return new Set(durations.map(({ level }) => level));
 }

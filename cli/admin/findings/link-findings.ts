@@ -72,7 +72,7 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
       } else if (node.id < peer.id) {
         // The link works. Comparing the ids makes each pair appear only once. High latency is a
         // problem only if it was injected, or if requests would exceed their timeout.
-        const isInjected = [node, peer].some(({ report }) => report.conditions?.injected.delayMs);
+        const isInjected = [node, peer].some(({ report }) => report.conditions.injected.delayMs);
         if (!isInjected && MAX_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
         yield {
           trouble: 'network-slow',
@@ -144,7 +144,7 @@ function* reportCut(
 
 /** Whether an injected fault drops the messages in this direction. */
 function isDropped(from: RespondingMember, to: RespondingMember): boolean {
-  const [sender, receiver] = [from, to].map(({ report }) => report.conditions?.injected);
+  const [sender, receiver] = [from, to].map(({ report }) => report.conditions.injected);
   return Boolean(sender?.dropTo.includes(to.id) || receiver?.dropFrom.includes(from.id));
 }
 

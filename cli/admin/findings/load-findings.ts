@@ -60,21 +60,18 @@ const MAX_MEMORY_SHARE = 0.85;
 type NodeFinding = Omit<Finding, 'node'>;
 
 export function* checkLoad(status: ClusterStatus): Iterable<Finding> {
-  const meanSyncsMs = listResponding(status).map(
-    ({ report: { load } }) => load && meanMs(load.disk.sync),
-  );
+  const meanSyncsMs = listResponding(status).map(({ report: { load } }) => meanMs(load.disk.sync));
   // A mean that is missing or 0 means that no sync was measured, so that node is ignored.
   const bestSyncMs = Math.min(...meanSyncsMs.map((ms) => ms || Infinity));
   const slowSyncMs = Math.max(SLOW_SYNC_FACTOR * bestSyncMs, MIN_SLOW_SYNC_MS);
   for (const node of listResponding(status)) {
     const { load } = node.report;
     const findings = [...checkLoadShedding(node), ...checkStuckIntents(node, status)];
-    if (load)
-      findings.push(
-        ...checkStalls(node, load, slowSyncMs),
-        ...checkResources(node, load),
-        ...checkMemorySetting(node, load),
-      );
+    findings.push(
+      ...checkStalls(node, load, slowSyncMs),
+      ...checkResources(node, load),
+      ...checkMemorySetting(node, load),
+    );
     yield* findings.map(({ trouble, ...rest }) => ({ trouble, node: node.id, ...rest }));
   }
   yield* checkHotKeys(status);
@@ -101,7 +98,7 @@ function* checkStuckIntents(
   { id, report }: RespondingMember,
   status: ClusterStatus,
 ): Iterable<NodeFinding> {
-  const { intents = 0, oldestIntentMs = 0 } = report.transactions ?? {};
+  const { intents, oldestIntentMs } = report.transactions;
   const unlockFailure = findUnlockFailure(report);
   if (unlockFailure === undefined && oldestIntentMs <= STUCK_INTENT_MS) return;
   const why = unlockFailure === undefined ? '' : ` It cannot unlock them: ${unlockFailure}.`;
@@ -114,7 +111,7 @@ function* checkStuckIntents(
 }
 
 function adviseOnStuckIntents({ nodes }: ClusterStatus): string {
-  const missing = nodes.filter(({ report, isOutOfReach }) => !report && !isOutOfReach);
+  const missing = nodes.filter(({ report }) => !report);
   const unwritable = nodes.filter(({ report }) => report && !canWrite(report));
   const steps = [
     missing.length > 0 && `Bring ${idsOf(missing).join(', ')} back now. ${RESTART_WAIT_TEXT}`,

@@ -8,7 +8,7 @@ import type { RespondingMember } from '../cluster-status.js';
 import type { Finding } from '../verdict.js';
 
 export function* checkLoopback({ id, report }: RespondingMember): Iterable<Finding> {
-  const address = parseHostPort(report.conditions?.loopbackAddress ?? '');
+  const address = parseHostPort(report.conditions.loopbackAddress);
   if (address === undefined) return;
   yield {
     trouble: 'loopback-only',

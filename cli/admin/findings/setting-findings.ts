@@ -81,7 +81,7 @@ function checkIgnoredSettings(
 ): Finding[] {
   const nodesByDescription = new Map<string, { node: string; others: string[]; advice: string }>();
   for (const { id, report } of listResponding(status)) {
-    for (const setting of report.conditions?.ignoredSettings.filter(isWanted) ?? []) {
+    for (const setting of report.conditions.ignoredSettings.filter(isWanted)) {
       const text = describeIgnoredSetting(setting);
       const group = nodesByDescription.get(text);
       if (group) group.others.push(id);
@@ -116,7 +116,7 @@ function* checkDangerousFlags(
   { id, report: { conditions } }: RespondingMember,
   status: ClusterStatus,
 ): Iterable<Finding> {
-  if (conditions?.trustFolder) {
+  if (conditions.trustFolder) {
     yield {
       trouble: 'trusts-folder',
       node: id,
@@ -124,7 +124,7 @@ function* checkDangerousFlags(
       advice: 'Remove the setting, and restart the node once all nodes are serving.',
     };
   }
-  if (conditions?.unsafeFaults && !isLocalCluster(status)) {
+  if (conditions.unsafeFaults && !isLocalCluster(status)) {
     yield {
       trouble: 'unsafe-faults',
       node: id,
@@ -135,7 +135,7 @@ function* checkDangerousFlags(
 }
 
 function* checkRateLimits({ id, report, before }: RespondingMember): Iterable<Finding> {
-  for (const { role, calls, agoMs } of report.conditions?.limitedRoles ?? []) {
+  for (const { role, calls, agoMs } of report.conditions.limitedRoles) {
     if (agoMs > RATE_LIMIT_WINDOW_MS) continue;
     // `before` is the node's previous report. Only a rejection since then counts as failing now.
     const sincePreviousReportMs = report.uptimeMs - (before ?? report).uptimeMs;

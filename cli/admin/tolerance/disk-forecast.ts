@@ -92,9 +92,9 @@ function computeUsableBytes(
   incomingBytes: number,
   { load, storeBytes }: NodeStatusReport,
 ): number | undefined {
-  if (!load?.resources.diskSizeBytes) return undefined;
+  if (!load.resources.diskSizeBytes) return undefined;
   const { diskFreeBytes, diskReservedBytes, memorySettingBytes } = load.resources;
-  // Nodes before 0.4.0 keep no reserve.
+  // This node keeps no reserve.
   if (diskReservedBytes === 0) return diskFreeBytes;
   const { writeBufferBytes } = planMemory(memorySettingBytes);
   // The reserve has two parts: space for a compaction, and a margin on top of that.

@@ -10,7 +10,6 @@
 //
 // Of two nodes that claim the turn at once, at least one thus sees the other's claim.
 
-import { UNSTATED_REASON } from '../../../src/node/stop-announcement.js';
 import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
 import type { ClusterStatus, ObservedMember } from '../cluster-status.js';
 import { reaches } from '../peers.js';
@@ -75,17 +74,8 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
 /** Describes the nodes for which `prepare-stop` is waiting, followed by advice. */
 export function describeWaitingStops(status: ClusterStatus): string[] {
   const lines = status.nodes.flatMap((node) => {
-    // `prepare-stop` normally states its reason in the node's status. Releases before 0.10.0 do
-    // not, and `UNSTATED_REASON` then stands in for it.
-    let reason = node.report?.conditions?.stopWaitReason || UNSTATED_REASON;
-    if (reason === UNSTATED_REASON) {
-      if (intentOf(node) !== 'waiting') return [];
-      // Work out the reason here. The options of that `prepare-stop` are unknown, so its check is
-      // repeated with the defaults.
-      const { check } = decideTurn(status, node.id, { consistency: undefined, zone: undefined });
-      if (check.answer !== 'yes') reason = check.reason;
-    }
-    return `${node.id} is waiting to stop: ${reason}.`;
+    const reason = node.report?.conditions.stopWaitReason;
+    return reason ? `${node.id} is waiting to stop: ${reason}.` : [];
   });
   return lines.length > 0 ? [...lines, WAITING_ADVICE] : [];
 }
@@ -111,13 +101,13 @@ function isLeaving(node: ObservedMember, status: ClusterStatus): boolean {
   if (intentOf(node) !== 'none') return true;
   // A node that is down reports no intent, but its peers remember its turn for 30 seconds.
   const hadTurn = status.nodes.some(({ report }) =>
-    report?.conditions?.stoppingPeers.includes(node.id),
+    report?.conditions.stoppingPeers.includes(node.id),
   );
   return hadTurn && isDown(node, status);
 }
 
 function intentOf({ report }: ObservedMember): StopIntent {
-  return report?.conditions?.stopIntent || 'none';
+  return report?.conditions.stopIntent ?? 'none';
 }
 
 /**

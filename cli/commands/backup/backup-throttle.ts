@@ -15,7 +15,7 @@ const IDLE_REQUEST_THRESHOLD = 20;
 const PAUSE_MS = { min: 4, max: 1_000 };
 
 export interface PolledNode {
-  status(): Promise<{ readonly load?: Pick<LoadStatus, 'requests'> | undefined }>;
+  status(): Promise<{ readonly load: Pick<LoadStatus, 'requests'> }>;
 }
 
 /**
@@ -72,11 +72,11 @@ export class BackupThrottle {
 
 /**
  * Returns the node's total count of requests other than backups. Returns undefined if the node is
- * down, or runs a release that does not count requests.
+ * down.
  */
 async function fetchRequestCount(node: PolledNode): Promise<number | undefined> {
   const status = await node.status().catch(() => undefined);
-  return status?.load?.requests
+  return status?.load.requests
     .filter(({ operation }) => operation !== 'backup')
     .reduce((sum, { count }) => sum + count, 0);
 }

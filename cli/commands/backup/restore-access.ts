@@ -5,7 +5,7 @@ import { ACCESS_KEY, type AccessRecord } from '../../../src/core/access/access-r
 import { BUILT_IN_ROLES } from '../../../src/core/access/grant.js';
 import { KvError } from '../../../src/core/errors.js';
 import {
-  queryNodesRequiringRoles,
+  fetchNodesAndTime,
   storeAccess,
   decodeStoredAccess,
   waitUntilInForce,
@@ -118,7 +118,7 @@ export function mayRestoreAccess({ identity }: Settings): boolean {
 }
 
 function isNotPermitted(error: unknown): error is KvError {
-  return error instanceof KvError && ['FORBIDDEN', 'NOT_SUPPORTED'].includes(error.code);
+  return error instanceof KvError && error.code === 'FORBIDDEN';
 }
 
 async function applyAccess(
@@ -138,7 +138,7 @@ async function applyAccess(
   }
 
   // Fetches each node's status and the cluster's time. Throws if a node's release ignores roles.
-  const { nodes, wallMs } = await queryNodesRequiringRoles(settings);
+  const { nodes, wallMs } = await fetchNodesAndTime(settings);
   // A revocation rejects the certificates of a name that start before some time. The plan needs to
   // know when the certificates of the members and of this command start, so that it revokes none of
   // them.

@@ -7,7 +7,6 @@ import {
   EMPTY_ACCESS,
   type AccessRecord,
 } from '../../../src/core/access/access-record.js';
-import { KvError } from '../../../src/core/errors.js';
 import type { Kv } from '../../../src/index.js';
 import { addRevocations } from '../../admin/access/lockouts.js';
 import { formatItems } from '../../output/format.js';
@@ -26,17 +25,12 @@ export async function fetchAccess(
   const warn = (reason: string): undefined => {
     note(`warning: this backup has no roles and revocations, because ${reason}`);
   };
-  try {
-    const stored = await kv.get(ACCESS_KEY, { consistency: 'QUORUM' });
-    if (stored === undefined) return EMPTY_ACCESS;
-    return (
-      decodeAccessIfValid(stored) ??
-      warn('the stored access record is invalid. For instructions, run: kvctl role')
-    );
-  } catch (error) {
-    if (!(error instanceof KvError && error.code === 'FORBIDDEN')) throw error;
-    return warn('nodes before 0.6.0 let only an admin read them. Upgrade all nodes.');
-  }
+  const stored = await kv.get(ACCESS_KEY, { consistency: 'QUORUM' });
+  if (stored === undefined) return EMPTY_ACCESS;
+  return (
+    decodeAccessIfValid(stored) ??
+    warn('the stored access record is invalid. For instructions, run: kvctl role')
+  );
 }
 
 /**

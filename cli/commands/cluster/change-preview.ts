@@ -5,8 +5,8 @@ import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
 import { reportTolerance, type Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
-import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
-import { idsOf } from '../../../src/core/members/member-list.js';
+import type { MemberChange } from '../../../src/core/members/member-change.js';
+import { idsOf, type Roster } from '../../../src/core/members/member-list.js';
 import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
 import { buildPlacement, type ClusterStatus } from '../../admin/cluster-status.js';
 import { printable } from '../../output/byte-text.js';
@@ -39,11 +39,9 @@ export async function previewChange(
   dryRun: MemberChangeStarted,
 ): Promise<ChangePreview> {
   const cluster = await fetchWelcome(settings);
-  const { members, replicationFactor: replication } = cluster;
+  const { members } = cluster;
   // `planned` is the member list after the change, including the addresses and zones of new nodes.
-  // Nodes before 0.6.0 do not send it, so it is then computed here.
-  const planned =
-    dryRun.planned ?? applyChange({ members, replication }, change, dryRun.listVersion);
+  const planned = dryRun.planned as Roster;
   const joining = planned.members
     .filter(({ id }) => !idsOf(members).includes(id))
     .map((member) => ({ ...member, address: member.address || NO_ADDRESS }));
@@ -70,17 +68,6 @@ export async function previewChange(
   if (dryRun.withoutCopy.length > 0 && hasKeyGroups(cluster.clusterId))
     warnings.push(
       'Key groups are lost as a whole, so the share of lost keys may be far above the share of lost partitions.',
-    );
-  // With TLS (`settings.identity`), a new node takes its zone from its own identity file. A plan
-  // that was computed here cannot know that zone.
-  if (
-    !dryRun.planned &&
-    settings.identity &&
-    change.kind === 'add' &&
-    change.nodes.some(({ zone }) => zone === '')
-  )
-    warnings.unshift(
-      'This preview assumes the zone "default". For an exact one, name each node as ID/ZONE.',
     );
   const faultTolerance = { before: reportTolerance(before), after: reportTolerance(after) };
   return { faultTolerance, disks, warnings };

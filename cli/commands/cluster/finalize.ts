@@ -65,14 +65,10 @@ export function withFinalizeAdvice(error: KvError): KvError {
  */
 function findNewestEndpoint(nodes: readonly NodeReport[]): string {
   const [newest] = nodes.toSorted((a, b) => countFeatures(b) - countFeatures(a));
-  // Release 0.1.0 reports no `upgrade` section.
-  if (newest?.report?.upgrade !== undefined) return newest.endpoint;
-  throw new KvError('NOT_SUPPORTED', 'no responding node runs a release newer than 0.1.0', {
-    advice: 'Nothing was changed. Upgrade all nodes first.',
-  });
+  return (newest as NodeReport).endpoint;
 }
 
 /** `knows` lists the features that the node's release supports. */
 function countFeatures({ report }: NodeReport): number {
-  return report?.upgrade?.knows.length ?? 0;
+  return report?.upgrade.knows.length ?? 0;
 }

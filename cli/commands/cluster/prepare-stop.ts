@@ -17,7 +17,6 @@ import { requireKvError, unavailableError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { listResponding, type ClusterStatus } from '../../admin/cluster-status.js';
 import { fetchClusterStatus, fetchNodeStatus, withNode } from '../../admin/node-reports.js';
-import { note } from '../../output/output.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import {
   durationOption,
@@ -61,9 +60,7 @@ Examples:
         : baseSettings;
       const deadlineMs = performance.now() + wait;
       const { endpoint, through, status } = await findNode(name, settings, wait);
-      const { nodeId, release, conditions } = status;
-      if (!conditions?.stopIntent)
-        note(`warning: release ${release} cannot reserve a turn, so stop only one node at a time`);
+      const { nodeId } = status;
       using stop = listenForInterrupt('once', () =>
         interruptedError(`interrupted; ${nodeId} keeps running`),
       );
@@ -118,8 +115,6 @@ export async function waitForTurn(
     clusterStatus = await fetchStatusWithNewestList(settings, clusterStatus);
     // `check` says whether stopping is safe now, and `intent` is what to announce next.
     const { check, intent } = decideTurn(clusterStatus, nodeStatus.nodeId, settings);
-    // A release that reports no intent cannot take announcements.
-    if (!nodeStatus.conditions?.stopIntent) return check;
     const waitReason = check.answer === 'yes' ? '' : check.reason.slice(0, MAX_STOP_REASON_LENGTH);
     const previousIntent = await node.announceStop(intent, waitReason);
     // A yes counts only if other callers could see `stopping` throughout the check. So `stopping`

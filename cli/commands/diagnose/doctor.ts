@@ -100,17 +100,15 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   const probeErrors = new Map<string, KvError | undefined>();
   const { cluster, nodes } = await fetchClusterStatus(
     settings,
-    // Runs on each node between its two status calls. `load` is missing on old releases, which
-    // support neither the `slow` call nor the probe.
-    async (client, { nodeId, load }) => {
+    // Runs on each node between its two status calls.
+    async (client, { nodeId }) => {
       const pause = sleep(SAMPLE_INTERVAL_MS);
       const welcome = await client.describe();
       detailsByNode.set(nodeId, {
         welcome,
-        slow: load && (await client.slow().catch(recordSlowReportError)),
+        slow: await client.slow().catch(recordSlowReportError),
       });
-      if (load && shouldProbe)
-        probeErrors.set(nodeId, await probe(client, nodeId).catch(requireKvError));
+      if (shouldProbe) probeErrors.set(nodeId, await probe(client, nodeId).catch(requireKvError));
       await pause;
     },
   ).catch((cause: unknown) => {
@@ -121,15 +119,10 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
     nodes: nodes.map((node) => ({ ...node, ...detailsByNode.get(node.id) })),
     groupNotes: await fetchGroupNotes(settings, { cluster, nodes }),
   };
-  const notes = listResponding(status)
-    .filter(({ report }) => !report.load)
-    .map(({ id, report }) => `${id} runs ${report.release}, which does not report its load.`);
-  // Out of reach: other nodes reach the member, but kvctl has no route to it.
-  for (const { id, reason, isOutOfReach } of nodes)
-    if (isOutOfReach) notes.push(`${id} was not examined: ${reason}.`);
+  const notes: string[] = [];
   if (
     isLocalCluster(status) &&
-    listResponding(status).some(({ report }) => report.conditions?.unsafeFaults)
+    listResponding(status).some(({ report }) => report.conditions.unsafeFaults)
   )
     notes.push('This local cluster runs with --unsafe-faults, so that you can inject faults.');
   if (slowReportErrors.some(({ code }) => code === 'FORBIDDEN')) {

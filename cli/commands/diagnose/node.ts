@@ -85,7 +85,7 @@ export function nodeCommand(): KvCommand {
           (round) => ['last compared', formatRepairRound(round)] as const,
         ),
         ['shed', formatCount(status.shed)],
-        ['watches', formatCount(status.watches?.calls ?? 0)],
+        ['watches', formatCount(status.watches.calls)],
         ['in flight', formatCount(status.inFlight)],
         ['store', formatStoreSize(status)],
         ['memory', formatBytes(status.memoryBytes)],

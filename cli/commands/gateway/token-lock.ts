@@ -2,8 +2,8 @@
 // `PATH.lock`:
 //
 // - Normally, a command holds the operating system's lock on that file, which a crash releases.
-// - Releases before 0.11.0, and systems without such locks, treat the existence of the file as the
-//   lock. So the file is deleted after each change.
+// - Systems without such locks treat the existence of the file as the lock. So the file
+//   is deleted after each change.
 
 import { open, rm, stat, type FileHandle } from 'node:fs/promises';
 import type { FileLock } from '../../../src/io/level/file-lock.js';

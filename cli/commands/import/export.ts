@@ -138,7 +138,7 @@ async function describeLockedKeys(settings: Settings): Promise<string | undefine
   const status = await fetchClusterStatus(settings).catch(requireKvError);
   const responding = status instanceof KvError ? [] : listResponding(status);
   const locks = responding.flatMap(({ id, report: { transactions } }) =>
-    transactions?.intents ? `${formatItems(transactions.intents, 'key')} on ${id}` : [],
+    transactions.intents ? `${formatItems(transactions.intents, 'key')} on ${id}` : [],
   );
   if (responding.length > 0 && locks.length === 0) return undefined;
   const finding =

@@ -54,7 +54,6 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
 
 function createStillDamagedError(node: string, count: number): KvError {
   return new KvError('UNAVAILABLE', `${node} still has ${formatItems(count, 'damaged record')}`, {
-    advice:
-      'Another replica may be slow: run the command again, or stop a node that hangs. A node of release 0.1.0 must be upgraded first.',
+    advice: 'Another replica may be slow: run the command again, or stop a node that hangs.',
   });
 }

@@ -35,7 +35,7 @@ LAST COMPARED     the latest anti-entropy comparison with each peer
 
 A third table appears while the key is staged: a transaction has locked it on these replicas,
 which have yet to apply or drop its change. OUTCOME is what each replica knows: undecided,
-committed or aborted. Nodes before 0.10.0 do not report stages.
+committed or aborted.
 
 Example:
   kvctl explain user/42`,

@@ -5,11 +5,7 @@ import { KvError } from '../../../src/core/errors.js';
 import type { PeerRepairReport } from '../../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../../output/format.js';
 import { unavailableError, usageError, type CommandFailure } from '../../output/failure.js';
-import {
-  chooseUnreachableAdvice,
-  fetchClusterStatus,
-  type NodeReport,
-} from '../../admin/node-reports.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { stripNodePrefix } from '../../admin/repair-view.js';
 import { numberColumn, note, printRows, type Column } from '../../output/output.js';
 import { acceptLoss } from './accept-loss.js';
@@ -93,7 +89,7 @@ Examples:
       const format = settings.output ?? 'table';
       await printRows(format, COLUMNS, rows, toRepairJson);
       if (format === 'table') note(`\n${summarizeRepair(rows)}`);
-      const failure = checkRepairComplete(rows, nodes);
+      const failure = checkRepairComplete(rows);
       if (failure !== undefined) throw failure;
     });
 }
@@ -116,13 +112,9 @@ export function summarizeRepair(rows: readonly RepairRow[]): string {
 
 /**
  * Returns a failure unless every pair of nodes was compared. Both nodes of a pair attempt the
- * comparison, and one success is enough. `nodes` are their status reports, which only refine the
- * advice.
+ * comparison, and one success is enough.
  */
-export function checkRepairComplete(
-  rows: readonly RepairRow[],
-  nodes: readonly NodeReport[] = [],
-): CommandFailure | undefined {
+export function checkRepairComplete(rows: readonly RepairRow[]): CommandFailure | undefined {
   const unreachableIds = rows.filter((row) => row.unreachable).map(({ node }) => node);
   const pairs = rows
     .filter((row) => !row.unreachable)
@@ -135,10 +127,7 @@ export function checkRepairComplete(
   if (missing.length === 0) return undefined;
   return unavailableError(
     `could not be compared: ${missing.join(', ')}`,
-    chooseUnreachableAdvice(
-      nodes,
-      'They are not running, or cannot reach each other; see `kvctl cluster status`. The rest is repaired automatically once they are connected.',
-    ),
+    'They are not running, or cannot reach each other; see `kvctl cluster status`. The rest is repaired automatically once they are connected.',
   );
 }
 

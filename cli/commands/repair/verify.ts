@@ -223,7 +223,7 @@ export function checkVerification(verification: Verification): CommandFailure | 
     if (incompleteDisks.length === 0) return undefined;
     return unavailableError(
       `${joinNodeIds(incompleteDisks)} could not read all records`,
-      'The node must be up, reachable, and running release 0.3.0 or later; see `kvctl cluster status`.',
+      'The node must be up and reachable; see `kvctl cluster status`.',
     );
   }
   return unavailableError(

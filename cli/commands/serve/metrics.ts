@@ -63,11 +63,11 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
     metric('read_repairs_total', 'Stale copies updated by read repair.', report.repairs),
     metric('shed_total', 'Requests refused with OVERLOADED.', report.shed),
     metric('in_flight', 'Requests in flight.', report.inFlight),
-    metric('watches', 'Watch calls that are waiting or being served.', watches?.calls ?? 0),
+    metric('watches', 'Watch calls that are waiting or being served.', watches.calls),
     metric(
       'watch_resolved_age_seconds',
       'Age of the resolved timestamp of watches. Absent while there are no watches.',
-      watches?.resolvedAgeMs === undefined ? [] : [{ value: watches.resolvedAgeMs / 1_000 }],
+      watches.resolvedAgeMs === undefined ? [] : [{ value: watches.resolvedAgeMs / 1_000 }],
     ),
     metric('members', 'Members in the member list of this node.', memberChange?.members ?? 0),
     metric('list_version', 'Version of the member list.', memberChange?.listVersion ?? 1),
@@ -76,25 +76,25 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
       'Partitions assigned to this node that it does not serve yet.',
       memberChange?.partitionsArriving ?? 0,
     ),
-    metric('snapshots_held', 'Snapshots that are held for backups.', report.snapshots?.held ?? 0),
+    metric('snapshots_held', 'Snapshots that are held for backups.', report.snapshots.held),
     metric(
       'last_backup_timestamp_seconds',
       'Unix time of the last successful backup of all keys that the node took part in; 0 if none.',
-      (report.snapshots?.lastBackupMs ?? 0) / 1_000,
+      report.snapshots.lastBackupMs / 1_000,
     ),
     metric(
       'last_backup_without_roles_timestamp_seconds',
       'Unix time of the last successful backup of all keys that saved no roles and revocations; 0 if none, or without TLS.',
-      report.identity?.tls ? (report.snapshots?.lastBackupWithoutRolesMs ?? 0) / 1_000 : 0,
+      report.identity?.tls ? report.snapshots.lastBackupWithoutRolesMs / 1_000 : 0,
     ),
     metric(
       'transactions_total',
       'Transaction attempts coordinated by this node.',
       (['committed', 'lost', 'aborted'] as const).map((result) =>
-        sample({ result }, transactions?.[result] ?? 0),
+        sample({ result }, transactions[result]),
       ),
     ),
-    metric('intents', 'Keys on which a transaction is in progress.', transactions?.intents ?? 0),
+    metric('intents', 'Keys on which a transaction is in progress.', transactions.intents),
     metric('store_bytes', 'Size of the store on disk.', report.storeBytes),
     metric(
       'live_bytes',
@@ -173,6 +173,6 @@ export function formatNodeMetrics(report: NodeStatusReport): string {
     ...each,
     name: `quorate_${each.name}`,
   }));
-  const load = report.load ? buildLoadMetrics(report.load) : [];
+  const load = buildLoadMetrics(report.load);
   return formatPrometheusText([...metrics, ...load], { node: report.nodeId });
 }

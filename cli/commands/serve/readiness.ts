@@ -32,15 +32,13 @@ export class Readiness {
   findUnreadyReason(report: NodeStatusReport): string | undefined {
     const { state, reason, conditions, uptimeMs } = report;
     if (NOT_READY_STATES.has(state)) return `${state}: ${reason}`;
-    if (conditions?.cutOff)
+    if (conditions.cutOff)
       return 'cut off: it cannot reach a majority of the replicas for most keys';
     // Checked only at startup: later, one faulty peer could otherwise make all other nodes unready.
     if (this.#hasBeenReady || uptimeMs >= MAX_PEER_WAIT_MS) return undefined;
     // `unheardPeers` are the members that have not yet found this node serving.
     const awaitedPeers = report.members
-      .filter(
-        ({ nodeId, status }) => status !== 'dead' && conditions?.unheardPeers.includes(nodeId),
-      )
+      .filter(({ nodeId, status }) => status !== 'dead' && conditions.unheardPeers.includes(nodeId))
       .map(({ nodeId }) => nodeId);
     if (awaitedPeers.length > 0) {
       const seconds = Math.ceil((MAX_PEER_WAIT_MS - uptimeMs) / 1_000);

@@ -8,8 +8,7 @@ imagePullSecrets: []
 replicas: 3
 
 # Whether keys with the same text in braces, such as user/{42}/cart, share their replicas.
-# Recommended for new clusters. It cannot be changed after the installation, and the cluster refuses
-# SDKs of release 0.9.0 and earlier.
+# Recommended for new clusters. It cannot be changed after the installation.
 keyGroups: false
 
 # The number of cells that a new cluster starts with. Each needs three of the replicas. To add or

@@ -92,12 +92,6 @@ async function ping(connection: Connection, plans: readonly RequestPlan[]): Prom
 
 function explainFailure(cause: KvError, { level }: RequestPlan): KvError {
   const { code, message, advice, retryable } = cause;
-  // An older node checks a ping like any other scan, and refuses its range. A proxy can respond
-  // with FORBIDDEN too, but its message does not mention a range.
-  if (code === 'FORBIDDEN' && message.includes('this range')) {
-    const problem = 'A node runs a release that allows ping only for roles that may read all keys.';
-    return new KvError('NOT_SUPPORTED', problem, { advice: 'Upgrade all nodes.', cause });
-  }
   if (!retryable) return cause;
   return new KvError(code, `a test read at ${level} failed: ${message}`, { advice, cause });
 }

@@ -291,8 +291,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    * Stops making attempts. Gives up now, unless an earlier attempt is still in flight.
    *
    * For example, the attempt at n1 is slow, and n2 rejects the hedged attempt. n1 may still
-   * succeed: n2 may run an older release, or may have been stricter because a hedged write is never
-   * fresh.
+   * succeed: n2 may have been stricter, because a hedged write is never fresh.
    */
   protected drain(): void {
     if (!this.tried.some(isInFlight)) return this.giveUp();

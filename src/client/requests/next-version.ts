@@ -55,7 +55,7 @@ export function nextVersion(event: VersionEvent, write: VersionState): NextVersi
   // ahead of ours.
   if (event === 'REFUSED') return write.wasOnlyDelayed ? 'keep-at-any-age' : 'renew';
   // Each key has a minimum version for LINEARIZABLE requests (its floor). While this write waited,
-  // a write at another level or a node with an older release may have raised that minimum.
+  // a write at another level may have raised that minimum.
   const hasWaited = event === 'waited-for-permit' || event === 'OVERLOADED';
   return hasWaited && write.isLinearWrite ? 'renew' : 'keep';
 }

@@ -43,8 +43,6 @@ interface PageOptions {
 
 export interface PageRetryOptions extends PageOptions {
   readonly signal: AbortSignal | undefined;
-  /** May replace the node that routing has chosen. */
-  readonly choose?: (best: NodeState) => NodeState | undefined;
   readonly onFirstRetry?: ((error: KvError) => void) | undefined;
 }
 
@@ -202,21 +200,7 @@ export class RetriedPage<T extends { readonly token: Uint8Array }> extends PageA
     // A page that was requested before `close` may still make its first attempt.
     this.connection.checkOpen(this.#routeCount === 1 || this.retryOptions.plan.isStep);
     if (this.#routeCount === 2) this.retryOptions.onFirstRetry?.(this.buildLastError());
-    return this.#applyNodeChoice(super.route(nowMs));
-  }
-
-  protected override chooseHedgeNode(
-    node: NodeState,
-    sentAtMs: number,
-    nowMs: number,
-  ): NodeState | undefined {
-    const other = this.#applyNodeChoice(super.chooseHedgeNode(node, sentAtMs, nowMs));
-    return other === node ? undefined : other;
-  }
-
-  #applyNodeChoice(best: NodeState | undefined): NodeState | undefined {
-    const { choose } = this.retryOptions;
-    return best && choose ? choose(best) : best;
+    return super.route(nowMs);
   }
 
   protected override async attempt(

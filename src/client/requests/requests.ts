@@ -5,7 +5,7 @@
 // in which they were made. It may hold a write back, or skip it in favor of a later one.
 
 import { NO_BYTES } from '../../core/bytes.js';
-import { unpackSum, withoutSum } from '../../core/paxos/addition.js';
+import { unpackSum } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
 import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
@@ -425,9 +425,6 @@ export class OutcomeQuery extends ClientOperation<RequestOutcome> {
       this.done({ result: 'lost', version: reportedVersion });
     } else if (result === RESULT_CODES.applied && reportedVersion !== undefined) {
       this.done({ result: 'applied', version: reportedVersion });
-    } else if (result === RESULT_CODES.added && reportedVersion !== undefined) {
-      // A node that predates additions reports the version as stored, with the sum still in it.
-      this.done({ result: 'applied', version: withoutSum(reportedVersion) });
     } else {
       this.fail(new KvError('INCOMPATIBLE', 'The node did not report the outcome of the request.'));
     }

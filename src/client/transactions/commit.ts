@@ -135,10 +135,9 @@ class ClientCommit extends ClientOperation<CommitOutcome> {
   }
 
   protected override fail(error: KvError): void {
-    const needsUpgrade =
-      error.outcome === 'none' && (error.code === 'NOT_SUPPORTED' || isUnknownCallKind(error));
+    const isUnfinalized = error.outcome === 'none' && error.code === 'NOT_SUPPORTED';
     // The 0 is the index within a batch. A commit is always a single request.
-    this.sink.onFailure(0, needsUpgrade ? adviseUpgrade(error) : error);
+    this.sink.onFailure(0, isUnfinalized ? adviseFinalizing(error) : error);
   }
 
   /** Decodes the response, and advances the connection's clock past every record in it. */
@@ -166,16 +165,7 @@ class ClientCommit extends ClientOperation<CommitOutcome> {
   }
 }
 
-/** Recognizes how release 0.1.0, which has no transactions, rejects a commit. */
-function isUnknownCallKind(error: KvError): boolean {
-  return error.message.startsWith('kind: ');
-}
-
-/** Builds the error for a node without transactions, or a cluster that has not finalized them. */
-function adviseUpgrade(cause: KvError): KvError {
+function adviseFinalizing(cause: KvError): KvError {
   const advice = 'Upgrade all nodes, then run kvctl cluster finalize.';
-  const message = isUnknownCallKind(cause)
-    ? `${cause.node} runs a release that does not support transactions`
-    : cause.message;
-  return new KvError('NOT_SUPPORTED', message, { advice, cause });
+  return new KvError('NOT_SUPPORTED', cause.message, { advice, cause });
 }

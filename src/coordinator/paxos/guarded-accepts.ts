@@ -13,7 +13,7 @@
 // `Slots` is a bit set of slots.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
-import { GUARDED_ACCEPTS_FEATURE, type AcceptGuard } from '../../core/paxos/accept-guard.js';
+import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
 import type { ApplyResponse, ApplyCall } from '../../io/messages/peer.js';
@@ -28,11 +28,7 @@ import type { TrailingAccept } from '../../replica/paxos/trailing-accepts.js';
  * A guard saves a round trip, but adds a disk sync, because the near replicas store the record only
  * after another replica has.
  */
-export function chooseNearReplicas(
-  context: CoordinatorContext,
-  route: Route,
-  nowMs: number,
-): Slots {
+export function chooseNearReplicas(route: Route, nowMs: number): Slots {
   const { peers, quorum } = route;
   const order = route.readOrder(nowMs);
   const localPeer = peers[order[0] as number] as PeerState;
@@ -51,7 +47,7 @@ export function chooseNearReplicas(
     if (rank < quorum - 1) {
       if (peer.zone !== localPeer.zone) return NO_SLOTS;
       near |= slotBit(slot);
-    } else if (isReachable && !supportsGuards(context, peer)) {
+    } else if (isReachable && !canBeGuarded(peer)) {
       // This replica could not cast the missing vote, so the round would tolerate fewer failures
       // than an ordinary one.
       return NO_SLOTS;
@@ -66,18 +62,12 @@ export function chooseNearReplicas(
 }
 
 /**
- * Whether a replica can be sent a guarded accept. `featuresSupportedBy` must list the feature for
- * its release. The replica must also have reported its count of disk commits (`seenCommit`) on this
- * connection. A guard includes that count, so that the replica can tell how old the guard is.
+ * Whether a replica can be sent a guarded accept. It must have reported its count of disk commits
+ * (`seenCommit`) on this connection. A guard includes that count, so that the replica can tell how
+ * old the guard is.
  */
-function supportsGuards(
-  { featuresSupportedBy }: CoordinatorContext,
-  { nodeId, peer }: PeerState,
-): boolean {
-  return (
-    peer.seenCommit !== undefined &&
-    featuresSupportedBy(nodeId)?.includes(GUARDED_ACCEPTS_FEATURE) === true
-  );
+function canBeGuarded({ peer }: PeerState): boolean {
+  return peer.seenCommit !== undefined;
 }
 
 /** The part of a Paxos round that {@link GuardedAccepts} uses. */
@@ -123,12 +113,12 @@ export class GuardedAccepts {
    *   `decisionKey` is its key.
    */
   start(near: Slots, { decisionKey, base, horizon }: Omit<AcceptGuard, 'seenCommit'>): void {
-    const { context, peers, round } = this;
+    const { peers, round } = this;
     for (let slot = 0; slot < peers.length; slot++) {
       if (round.responses[slot] !== 'pending') continue;
       const peer = peers[slot] as PeerState;
-      // A replica may have reconnected with another release since the near ones were chosen.
-      if (hasSlot(near, slot) || !supportsGuards(context, peer)) {
+      // A replica may have reconnected since the near ones were chosen.
+      if (hasSlot(near, slot) || !canBeGuarded(peer)) {
         this.withheld |= slotBit(slot);
         continue;
       }

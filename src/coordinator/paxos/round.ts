@@ -225,7 +225,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.#prepareSentAtMs = context.clock.monotonicMs();
     // Each first attempt adds to the budget that limits how many hedged calls this node sends.
     context.hedging.budget.deposit();
-    if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#prepareSentAtMs);
+    if (mayGuard) this.#near = chooseNearReplicas(this.#route, this.#prepareSentAtMs);
     // A guarded round needs one promise less than a majority.
     const count = this.isGuarded ? this.prepared.needed - 1 : this.prepared.needed;
     for (let i = 0; i < count; i++) this.#prepareNextReplica();
@@ -307,7 +307,7 @@ export class Round implements PrepareCall, GuardedRound {
   describeAlmostChosen(): AlmostChosen | undefined {
     const { context, key, responses } = this;
     const route = this.#route;
-    const slots = chooseNearReplicas(context, route, context.clock.monotonicMs());
+    const slots = chooseNearReplicas(route, context.clock.monotonicMs());
     const matches = responses.every(
       (response, slot) => isStored(response) === hasSlot(slots, slot),
     );

@@ -93,11 +93,7 @@ async function holdSnapshot(
     const calls = table.members.map(async ({ nodeId, peer }, memberIndex) => {
       const response = await peer.callRpc('hold-snapshot', { snapshotMs, isNew }, deadlineMs);
       if (response.kind === 'reply') holderIndexes.add(memberIndex);
-      // Release 0.1.0 returns this code for an RPC that it does not know. Later releases never
-      // return it here.
-      else if (response.code === 'INVALID_ARGUMENT') {
-        problems.push(`${nodeId}: release 0.1.0 does not support backups; upgrade it`);
-      } else problems.push(`${nodeId}: ${response.message}`);
+      else problems.push(`${nodeId}: ${response.message}`);
       if (response.kind !== 'reply' && response.code === 'OVERLOADED') busyIndexes.add(memberIndex);
       if (isHeldByMajorities())
         cancelStragglerWait ??= timers.after(STRAGGLER_WAIT_MS, () => resolve(undefined));

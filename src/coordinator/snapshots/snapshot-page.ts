@@ -24,7 +24,6 @@ import { getScanPlans } from '../scans/scan-plan.js';
 import { MAX_PAGE_BYTES } from '../../core/limits.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 
-const SNAPSHOTS_UNSUPPORTED = refused('STALE', 'runs a release without snapshots');
 /**
  * The failure of a replica whose snapshot is damaged. Replicas repair only their current data, so
  * the backup must start again with a later snapshot.
@@ -152,8 +151,6 @@ async function requestPage(
     deadlineMs,
   );
   if (page.kind !== 'page') failures.set(node, page);
-  // An earlier release ignores the snapshot time, and sends its current data.
-  else if (page.snapshotMs !== snapshotMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
   // Reserved keys are internal and are left out of the snapshot, so their damage does not matter.
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
   else return page;

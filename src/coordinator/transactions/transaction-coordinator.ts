@@ -334,7 +334,7 @@ function stripIntent(key: Uint8Array, response: NodeResponse): NodeResponse {
 
 /**
  * Removes the intents from a page of records. Clients must not see them: their values may never
- * take effect, and earlier SDKs cannot decode them.
+ * take effect.
  */
 export function stripIntentsFromPage(page: PageResponse): PageResponse {
   if (page.kind !== 'page' || !page.entries.some(({ record }) => hasIntent(record))) return page;

@@ -11,12 +11,6 @@ export interface Cell {
   readonly members: readonly Member[];
 }
 
-/**
- * The feature flag of releases that can add and remove cells. A node of an earlier release can be a
- * member of a cell, but cannot plan these changes.
- */
-export const CELLS_FEATURE = 'cells';
-
 /** No node id contains a colon, so no other seat starts like this. */
 const SEAT_PREFIX = 'cell:';
 

@@ -22,9 +22,8 @@ const FORMAT_FEATURES: ReadonlySet<string> = new Set([
 /**
  * Returns the features that a replication factor needs.
  *
- * Releases before 0.6.0 reject a factor above 5, so such a factor needs `nine-replicas`. `kvctl
- * cluster finalize` leaves that feature alone: it is finalized on first use. A cluster that never
- * uses it can therefore still go back to those releases.
+ * A factor above 5 needs `nine-replicas`. `kvctl cluster finalize` leaves that feature alone: it is
+ * finalized on first use.
  */
 export function featuresForReplication(replication: number): string[] {
   return replication > 5 ? ['nine-replicas'] : [];
@@ -48,7 +47,6 @@ export interface Features extends FinalizedFeatures {
   readonly knows: readonly string[];
 }
 
-/** Assumed for a node that names no features, such as one of release 0.1.0. */
 export const NO_FEATURES: Features = { knows: [], needs: [], final: [] };
 
 /** Returns the names in `wanted` that are not in `present`. */

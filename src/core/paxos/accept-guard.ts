@@ -5,12 +5,6 @@
 import { compareHorizons, isHidden } from '../records/horizon.js';
 import { compareRecords, hasIntent } from '../records/record.js';
 
-/**
- * The feature flag of nodes that can check an {@link AcceptGuard}. It does not change the stored
- * format.
- */
-export const GUARDED_ACCEPTS_FEATURE = 'guarded-accepts';
-
 // A guarded accept saves a round trip. With three replicas, and n1 as the coordinator:
 //
 // 1. n1 collects one vote less than a majority from its near replicas. Here that is only its own

@@ -6,7 +6,6 @@
 import { KEY_GROUPS_FEATURE } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
-import { GUARDED_ACCEPTS_FEATURE } from '../../core/paxos/accept-guard.js';
 import { STAGED_COMMITS_FEATURE } from '../../core/transactions/stages/stage-body.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
@@ -77,7 +76,10 @@ export type LinkState =
       readonly fatal: boolean;
     };
 
-/** The features that this release supports beyond the first release of its protocol version. */
+/**
+ * The features that this release supports. Keep every name: the previous release checks for them,
+ * and data folders store some.
+ */
 export const KNOWN_FEATURES: readonly string[] = [
   'access',
   'add',
@@ -90,7 +92,7 @@ export const KNOWN_FEATURES: readonly string[] = [
   'watch-groups',
   'cells',
   'nine-replicas',
-  GUARDED_ACCEPTS_FEATURE,
+  'guarded-accepts',
   STAGED_COMMITS_FEATURE,
   KEY_GROUPS_FEATURE,
 ];
@@ -150,12 +152,11 @@ export function operationName(kind: string): string {
 const RARE_DEFAULTS = {
   /**
    * For a LINEARIZABLE put: the amount to add to the key's counter, or 0 for an ordinary put.
-   * Requires the feature `add`.
    */
   add: 0,
   /**
    * Like `add`, but a counter that has no expiry also gets the TTL of the put's record. A request
-   * may set only one of `add` and `addWithTtl`. Requires the feature `add-with-ttl`.
+   * may set only one of `add` and `addWithTtl`.
    */
   addWithTtl: 0,
   /**
@@ -341,13 +342,12 @@ export interface NodeScan extends RangeCall {
   /**
    * Asks the node to count the page's entries (`omitted`) instead of sending them. It still sends
    * up to two: the entry with the highest version, so that the client's clock advances past it, and
-   * the final entry in scan order, so that the client can report its progress. Nodes before 0.6.0
-   * send all entries.
+   * the final entry in scan order, so that the client can report its progress.
    */
   readonly countOnly?: boolean;
   /**
    * Asks the node to read as many replicas as usual, but not to repair them, and not to wait for an
-   * undecided stage. The scan then needs no writable disk. Nodes before 0.10.0 ignore this.
+   * undecided stage. The scan then needs no writable disk.
    */
   readonly salvage?: boolean;
   /** Asks the node to also send the tombstones of deleted keys. Release 0.11.0 ignores this. */
@@ -369,9 +369,9 @@ export interface NodeSnapshot extends RangeCall {
    * without their values.
    */
   readonly valuesAfterMs: number;
-  /** For `let-go`: whether a backup of all keys was completed. Nodes before 0.6.0 ignore this. */
+  /** For `let-go`: whether a backup of all keys was completed. */
   readonly isBackedUp?: boolean;
-  /** Whether that backup omits roles and revocations. Nodes before 0.7.0 ignore this. */
+  /** Whether that backup omits roles and revocations. */
   readonly lacksRoles?: boolean;
 }
 
@@ -398,7 +398,7 @@ export interface NodeWatch extends RangeCall {
 
 /**
  * Polls for the changes in all ranges of a watch group, which lets many watches share one call
- * (coordinator/watch/README.md). Requires the feature `watch-groups`.
+ * (coordinator/watch/README.md).
  */
 export interface NodeGroupPoll extends EntriesCall {
   readonly kind: 'group-poll';

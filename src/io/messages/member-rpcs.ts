@@ -139,6 +139,6 @@ export interface MemberChangeStarted {
   readonly endangered: readonly number[];
   /** The endangered partitions that have no replica left. */
   readonly withoutCopy: readonly number[];
-  /** For a dry run: the cluster after the change. Nodes before 0.6.0 do not send it. */
+  /** For a dry run: the cluster after the change. */
   readonly planned?: Roster;
 }

@@ -226,8 +226,7 @@ export interface Rpcs extends MemberRpcs {
     readonly response: Done;
   };
   /**
-   * Returns the key hashes of the transactions that the node is coordinating. Refused before
-   * release 0.6.0.
+   * Returns the key hashes of the transactions that the node is coordinating.
    */
   readonly 'running-commits': {
     readonly request: Record<string, never>;
@@ -366,19 +365,17 @@ export interface IntroductionInfo extends CommitProgress {
   /** The progress that this node last saw of the other one. Absent if it remembers none. */
   readonly remembers?: CommitProgress;
   /**
-   * The identity of the cluster. Empty or absent if the node does not know it yet, or if its
-   * release is too old to have one.
+   * The identity of the cluster. Empty or absent if the node does not know it yet.
    */
   readonly clusterIdentity?: string;
-  /** Absent in release 0.1.0. */
   readonly features?: Features;
 }
 
 export interface Introduction extends IntroductionInfo {
   readonly nodeId: string;
-  /** A random id of the sender's process, 16 hex digits. Earlier releases do not send it. */
+  /** A random id of the sender's process, 16 hex digits. */
   readonly start?: string;
-  /** The sender's advertised address. Releases before 0.5.0 send neither this nor `starts`. */
+  /** The sender's advertised address. */
   readonly address?: string;
   /**
    * The latest starts of a node on the sender's data folder. They reveal a folder that is an old

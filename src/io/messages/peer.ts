@@ -337,8 +337,7 @@ export interface ReplicaPage {
    */
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
   /**
-   * The digest of the entries, which are then omitted. Nodes of earlier releases return the entries
-   * even if a digest was requested.
+   * The digest of the entries, which are then omitted.
    */
   readonly digest?: Uint8Array;
   /**
@@ -404,9 +403,9 @@ export interface Incarnations {
 /** The callbacks through which a peer connection reports to the code that opened it. */
 export interface PeerEvents {
   /**
-   * Called when the node's welcome arrives, with its cluster identity, which is empty for older
-   * nodes. If this returns an error, the connection is closed before anything else is received, and
-   * is retried later.
+   * Called when the node's welcome arrives, with its cluster identity, which is empty if it
+   * knows none yet. If this returns an error, the connection is closed before anything else is
+   * received, and is retried later.
    */
   onGreeted(clusterIdentity: string): KvError | undefined;
   /** Called each time a connection is established. */

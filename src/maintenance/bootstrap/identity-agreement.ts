@@ -104,13 +104,9 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const votes = results.filter((response) => response.kind === 'reply');
     const wasAlreadyDecided = this.#adoptDecidedIdentity(votes);
     if (wasAlreadyDecided || onlyReadsVotes) return false;
-    // Members on an earlier release do not vote, so they have no votes to report.
-    const unsupported = results.filter(
-      (response) => isReplicaFailure(response) && isUnknownRpc(response),
-    );
     // Enough members to include one of every majority that this node can have been part of.
     const reportsNeeded = witnessesNeeded({ others: others.map(({ nodeId }) => nodeId) });
-    if (votes.length + unsupported.length < reportsNeeded) return false;
+    if (votes.length < reportsNeeded) return false;
     // The members have recorded an incarnation that this node has since replaced.
     if (replica.incarnation !== incarnation) return false;
     replica.clusterIdentity.adoptVotes(votes);
@@ -170,8 +166,4 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     if (decided !== '') this.options.replica.clusterIdentity.learn(decided);
     return decided !== '';
   }
-}
-
-function isUnknownRpc({ code }: ReplicaFailure): boolean {
-  return code === 'INVALID_ARGUMENT' || code === 'NOT_SUPPORTED';
 }

@@ -231,18 +231,9 @@ export class ChangeRequests {
     if (unavailableReason !== undefined)
       throw new KvError('UNAVAILABLE', `${nodeId}: ${unavailableReason}`);
     if (!features.report.final.includes(MEMBER_LIST_FEATURE)) {
-      const old = ids
-        .filter((id) => features.featuresSupportedBy(id)?.includes(MEMBER_LIST_FEATURE) === false)
-        .join(', ');
-      throw new KvError(
-        'NOT_SUPPORTED',
-        old === ''
-          ? 'members can change only once the cluster is finalized'
-          : `the release on ${old} does not support membership changes`,
-        {
-          advice: `Nothing was changed. ${old && `Upgrade ${old} first. `}Run \`kvctl cluster finalize\`.`,
-        },
-      );
+      throw new KvError('NOT_SUPPORTED', 'members can change only once the cluster is finalized', {
+        advice: 'Nothing was changed. Run `kvctl cluster finalize`.',
+      });
     }
     const lost = change.kind === 'rescue' ? change.lost : [];
     for (const id of [...change.absent, ...lost, ...('id' in change ? [change.id] : [])]) {

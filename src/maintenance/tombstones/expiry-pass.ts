@@ -18,13 +18,6 @@ import type { PickDeps } from '../maintenance-deps.js';
  */
 const STALLED_RUNS = 5;
 const APPLY_TIMEOUT_MS = 10_000;
-/**
- * A feature that only release 0.6.0 and later have. The pass runs only if all members have it.
- * Earlier releases drop an expiry tombstone too soon, so their Merkle trees would differ for as
- * long as the horizon is stalled. Expiry tombstones have no feature of their own, so an unrelated
- * feature stands in.
- */
-const KEEPS_EXPIRY_TOMBSTONES = 'watch-groups';
 
 export interface ExpiryPassOptions extends PickDeps<
   'replica' | 'placement' | 'peerOf' | 'timing' | 'clock' | 'log'
@@ -36,7 +29,6 @@ export interface ExpiryPassOptions extends PickDeps<
    * open.
    */
   readonly memberStatuses: () => readonly MemberGossipStatus[];
-  readonly allMembersHave: (feature: string) => boolean;
 }
 
 /**
@@ -53,8 +45,7 @@ export class ExpiryPass {
    * when aborted.
    */
   async run(signal: AbortSignal): Promise<void> {
-    const { replica, placement, confirmedWallMs, allMembersHave, timing, log } = this.options;
-    if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
+    const { replica, placement, confirmedWallMs, timing, log } = this.options;
     const { expired } = replica.horizons;
     this.#runs += 1;
     // Partitions with all replicas connected are checked rarely. Their replicas may be voting on a

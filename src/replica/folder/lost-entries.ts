@@ -144,7 +144,6 @@ function buildFreshMetadata(options: LossOptions): Replacement[] {
     [SERVING_STATE_KEY, meta.sealJson(SERVING_STATE_KEY, SERVING)],
     [meta.SAVED_ACCESS_KEY],
     [meta.ADDRESSES_KEY],
-    [meta.MEMBER_FEATURES_KEY],
     [meta.LAST_BACKUP_KEY],
     [meta.LAST_BACKUP_WITHOUT_ROLES_KEY],
   ];

@@ -321,8 +321,7 @@ export class IntroducedPeer extends ForwardingPeer {
     const { clock, memory, buildIntroduction, onIntroductionResponse } = this.ports;
     const sent = buildIntroduction();
     const generation = this.#generation;
-    // Send nothing to a node of another cluster. If it runs an earlier release, it would conclude
-    // from an introduction that it has lost data.
+    // Send nothing to a node of another cluster.
     if (this.#isOfOtherCluster(sent.nodeId)) return this.refuse(this.#buildWrongClusterFailure());
     const response = await this.inner.callRpc('introduce', sent, clock.monotonicMs() + TIMEOUT_MS);
     if (this.#closed || generation !== this.#generation) return undefined;

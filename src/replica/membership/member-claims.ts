@@ -120,11 +120,8 @@ export class MemberClaims {
     if (isSelfNew()) return this.#refuseAsNotReached(nodeId);
     if (this.#isIncumbentImpostor(incumbent, claim)) return undefined;
     const clash = `${nodeId} is already serving at ${addressOf(nodeId)}`;
-    // An outdated copy gets STALE, and any other claimant LOCKED. But older releases, which send no
-    // address, refrain from serving only if they get LOCKED.
-    return claim.address !== undefined && this.#hasOldFolder(claim)
-      ? this.#refuseCopy(claim, clash)
-      : refused('LOCKED', clash);
+    // An outdated copy gets STALE, and any other claimant LOCKED.
+    return this.#hasOldFolder(claim) ? this.#refuseCopy(claim, clash) : refused('LOCKED', clash);
   }
 
   /** Returns whether the claimant's folder lacks commits that the member is known to have made. */

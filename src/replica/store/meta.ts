@@ -31,8 +31,7 @@ export const SAVED_ACCESS_KEY = metaKey('access');
 export const MEMBER_LIST_KEY = metaKey('member-list');
 /** The members' addresses (maintenance/members/address-book.ts). */
 export const ADDRESSES_KEY = metaKey('addresses');
-/** The features of each member's release (maintenance/members/member-features.ts). */
-export const MEMBER_FEATURES_KEY = metaKey('member-features');
+// The name `member-features` is taken: folders of 0.6.0 to 0.11.0 have such an entry.
 /** About how many bytes a compaction would free, in decimal (space-reclaimer.ts). */
 export const RELEASED_KEY = metaKey('released');
 /** The snapshot time of the last completed backup, in decimal (snapshots/snapshots.ts). */

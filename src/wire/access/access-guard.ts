@@ -27,8 +27,6 @@ export interface AccessControl {
    */
   readonly roles: () => Roles | undefined;
   readonly revocations: Revocations;
-  /** Returns the members that are known to run a release that does not support roles. */
-  readonly membersWithoutRoles: () => readonly string[];
   readonly audit: AuditLog;
   /** Called for each call that a role's rate limit rejects. */
   onRateLimited?(role: string): void;

@@ -4,7 +4,7 @@ import {
   describeChanges,
   EMPTY_ACCESS,
 } from '../../core/access/access-record.js';
-import { invalidArgument, KvError } from '../../core/errors.js';
+import { invalidArgument } from '../../core/errors.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { decodeRecord } from '../../core/records/record.js';
 import type { NodeCall, Welcome } from '../../io/messages/link.js';
@@ -18,15 +18,7 @@ import type { NodeCall, Welcome } from '../../io/messages/link.js';
 export function checkAccessChange(
   { record, options }: Pick<NodeCall, 'record' | 'options'>,
   { wallMs, maxDriftMs }: Pick<Welcome, 'wallMs' | 'maxDriftMs'>,
-  membersWithoutRoleSupport: readonly string[],
 ): string[] {
-  if (membersWithoutRoleSupport.length > 0) {
-    const members = membersWithoutRoleSupport.join(', ');
-    throw new KvError(
-      'NOT_SUPPORTED',
-      `the release on ${members} would ignore roles and revocations; upgrade it first`,
-    );
-  }
   const fields = decodeRecord(record);
   // If the record could vanish, a node without a copy would accept revoked certificates.
   if (fields === undefined || fields.tombstone || fields.expiresAtMs !== undefined) {

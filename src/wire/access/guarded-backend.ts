@@ -139,8 +139,7 @@ export class GuardedBackend implements KvBackend {
     const { guard } = this;
     let changes: readonly string[];
     try {
-      const membersWithoutRoles = guard.access?.membersWithoutRoles() ?? [];
-      changes = checkAccessChange(operation, this.welcome(), membersWithoutRoles);
+      changes = checkAccessChange(operation, this.welcome());
     } catch (error) {
       operation.onResponse(toErrorResponse(toKvError(error)));
       return;

@@ -296,7 +296,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     }
     const roundTripMs = clock.monotonicMs() - this.#helloSentAtMs;
     const welcome = welcomeFromWire(frame.welcome);
-    // `checkWelcome` refuses an incompatible protocol. `checkPeer` adds the owner's own checks.
+    // `checkWelcome` refuses an incompatible release. `checkPeer` adds the owner's own checks.
     let refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
     // If this connection was dialed to replace a silent one, `keeps` ends one of the two.
     if (refusal === undefined && !this.#connections.keeps(connection)) return false;

@@ -5,6 +5,7 @@ import type { Welcome } from '../../io/messages/link.js';
 import type { MemberChangeStarted, ChangeProgress } from '../../io/messages/member-rpcs.js';
 import { systemPorts, type SystemPorts } from '../../io/ports/system-ports.js';
 import { membersFromWire, versionToWire, welcomeFromWire } from '../messages/codec.js';
+import { checkNodeRelease } from '../messages/handshake.js';
 import { v1 } from '../messages/messages.js';
 import {
   PEER_STOPPING,
@@ -83,8 +84,7 @@ export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 
 
 /**
  * Creates a client, which connects on its first call. If the endpoint has the form `HOST:PORT/ID`,
- * the node at that address forwards each call to the member ID. If either node is older than 0.4.0,
- * such calls fail with INCOMPATIBLE.
+ * the node at that address forwards each call to the member ID.
  */
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock, timers } = { ...systemPorts, ...options };
@@ -94,7 +94,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const caller = new UnaryCaller(target, timeoutMs, traceparent, member);
   return {
     endpoint,
-    ...buildInspectionCalls(caller, timeoutMs),
+    ...buildInspectionCalls(caller, endpoint, timeoutMs),
     ...buildMaintenanceCalls(caller, endpoint, timeoutMs),
     ...buildKeyCalls(caller),
     /** The standard gRPC health check. */
@@ -106,13 +106,25 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
 // In the three builders below, a last argument `'unknown'` is the outcome that `call` reports if it
 // fails: the call may have taken effect. Other unary calls report that they had no effect.
 
-function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
+function buildInspectionCalls(caller: UnaryCaller, endpoint: string, timeoutMs: number) {
   const { describe, status, explain, trace, slow, events } = CLUSTER_SERVICE;
+  // Unary calls have no handshake, so the calls with which commands begin check the release.
+  const requireSupported = (knows: readonly string[] = []): void => {
+    const refusal = checkNodeRelease(knows, endpoint);
+    if (refusal !== undefined) throw refusal;
+  };
   return {
     /** Returns the node's id, its limits and the cluster's configuration. */
-    describe: async (): Promise<Welcome> => welcomeFromWire(await call(caller, describe, {})),
-    status: async (request: StatusRequestOptions = {}) =>
-      statusFromWire(await call(caller, status, request)),
+    async describe(): Promise<Welcome> {
+      const welcome = welcomeFromWire(await call(caller, describe, {}));
+      requireSupported(welcome.knows);
+      return welcome;
+    },
+    async status(request: StatusRequestOptions = {}) {
+      const response = await call(caller, status, request);
+      requireSupported(response.upgrade?.knows ?? []);
+      return statusFromWire(response);
+    },
     /**
      * Reports the state of a key on all its replicas. The node waits for them for four fifths of
      * the timeout, or for `maxWaitMs` if that is less, so that a slow replica cannot make
@@ -191,8 +203,6 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
     /** Starts a membership change, or joins it if it is in progress. `dryRun` only validates it. */
     async changeMembers(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
-      // A change of cells has a kind of its own, which a node of an earlier release refuses. That
-      // node would silently ignore an extra field.
       const kind = isCellChange(change) ? `${change.kind}-cells` : change.kind;
       // A replacement names its new member in `by`, which the wire format carries in `nodes`.
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), kind, dryRun };

@@ -5,7 +5,7 @@ import { Buffer } from 'node:buffer';
 import { copyToBuffer } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
-import { SERIAL_FLAG, isResultCode } from '../../core/paxos/dedup-table.js';
+import { isResultCode } from '../../core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
@@ -217,11 +217,7 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
 };
 
 function decodeNodeResponse(response: v1.Answer): NodeResponse {
-  const { code, record, header, version, lockAgeMs } = response;
-  // `result` says what a linearizable write did. Nodes store it together with `SERIAL_FLAG`, a bit
-  // for their own deduplication. A node of an earlier release does not know the bit and returns it
-  // too, so clear it here.
-  const result = response.result & ~SERIAL_FLAG;
+  const { code, record, header, version, result, lockAgeMs } = response;
   const isEmpty = record.length + header.length + version.length + result === 0;
   if (isEmpty && code === v1.ErrorCode.ERROR_NONE && !response.receipt) return SUCCESS_RESPONSE;
   // Reject fields of impossible size.

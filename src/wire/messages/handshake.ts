@@ -17,6 +17,11 @@ import { membersFromWire } from './codec.js';
 import { hexToWire, PROTOCOLS, type v1 } from './messages.js';
 import { explainTooOld } from '../../core/cluster/features.js';
 
+// The way to upgrade is part of the message, because the other side shows its own advice.
+const TOO_OLD = 'runs a release before 0.10.0, which is too old';
+const UPGRADE_NODES = 'install 0.11.0 on every node before any later release';
+const UPGRADE_CLIENT = 'upgrade its SDK or kvctl to 0.11.0 or later';
+
 /**
  * Builds a node's hello. The object is reused for every reconnect, so fields that can change are
  * getters.
@@ -74,11 +79,9 @@ export function checkHello(
     const reason = `${receiver} speaks protocol ${formatProtocolRange(PROTOCOLS)}, ${sender} speaks ${formatProtocolRange(hello)}`;
     return refuse('INCOMPATIBLE', reason);
   }
-  // A release without key groups puts keys in other partitions, so its watches would silently miss
-  // changes.
-  if (hasKeyGroups(facts.clusterId) && !hello.knows.includes(KEY_GROUPS_FEATURE)) {
-    const reason = `cluster "${facts.clusterName}" has key groups, which ${sender} does not support; upgrade it to Quorate 0.10.0 or later`;
-    return refuse('INCOMPATIBLE', reason);
+  if (isTooOld(hello.knows)) {
+    const way = hello.nodeId === '' ? UPGRADE_CLIENT : UPGRADE_NODES;
+    return refuse('INCOMPATIBLE', `${sender} ${TOO_OLD} for ${receiver}; ${way}`);
   }
   // An empty `clusterId` or `clusterIdentity` is unknown, and is not compared.
   if (hello.clusterId !== '' && hello.clusterId !== facts.clusterId) {
@@ -105,12 +108,26 @@ export function checkWelcome(
   welcome: v1.Welcome.$Properties,
   endpoint: string,
 ): KvError | undefined {
-  if (sharesProtocol(welcome)) return undefined;
+  if (sharesProtocol(welcome)) return checkNodeRelease(welcome.knows ?? [], endpoint);
   return new KvError(
     'INCOMPATIBLE',
     `${endpoint} speaks protocol ${formatProtocolRange(welcome)}, this side speaks ${formatProtocolRange(PROTOCOLS)}`,
     { node: endpoint },
   );
+}
+
+/** Returns the error that refuses a node whose release supports only the features in `knows`. */
+export function checkNodeRelease(knows: readonly string[], endpoint: string): KvError | undefined {
+  if (!isTooOld(knows)) return undefined;
+  return new KvError('INCOMPATIBLE', `${endpoint} ${TOO_OLD}; ${UPGRADE_NODES}`, {
+    node: endpoint,
+    advice: 'Until then, use the SDK and kvctl of 0.11.0. See cluster/docs/upgrading.md.',
+  });
+}
+
+/** The handshakes of 0.10.0 and later have this feature. A hello does not name its release. */
+function isTooOld(knows: readonly string[]): boolean {
+  return !knows.includes(KEY_GROUPS_FEATURE);
 }
 
 type Protocols = Pick<v1.Hello.$Properties, 'protocol' | 'highestProtocol'>;

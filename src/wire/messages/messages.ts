@@ -17,8 +17,7 @@ for (const name of ['CallKind', 'ErrorCode'] as const) {
 
 /**
  * The lowest protocol version that this release supports. `PROTOCOLS` holds the whole range, which
- * is sent in the handshake. Both sides use the highest version that they share. Release 0.1.0
- * accepts a handshake only if its lowest version is 3.
+ * is sent in the handshake. Both sides use the highest version that they share.
  */
 export const PROTOCOL_VERSION = 3;
 export const PROTOCOLS = { protocol: PROTOCOL_VERSION, highestProtocol: 3 } as const;

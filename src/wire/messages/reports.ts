@@ -30,11 +30,11 @@ export type StopIntent = (typeof STOP_INTENTS)[number];
 export const MAX_STOP_REASON_LENGTH = 1_000;
 /**
  * The value that `Cluster.AnnounceStop` takes instead of a stop intent, to announce that another
- * member is stopping. Releases before 0.7.0 reject it without any effect.
+ * member is stopping.
  */
 export const PEER_STOPPING = 'peer-stopping';
 
-/** A node's status. Nodes of earlier releases omit the optional sections. */
+/** A node's status. */
 export type NodeStatusReport = Plain<
   v1.NodeStatus,
   {
@@ -47,15 +47,15 @@ export type NodeStatusReport = Plain<
     /** Undefined while the node does not know what its store contains. */
     contents: ContentsReport | undefined;
     /** `pending` lists the features that are waiting for `kvctl cluster finalize`. */
-    upgrade?: Features & { readonly pending: readonly string[] };
-    transactions?: Plain<v1.TransactionsStatus>;
-    snapshots?: Plain<v1.SnapshotsStatus>;
+    upgrade: Features & { readonly pending: readonly string[] };
+    transactions: Plain<v1.TransactionsStatus>;
+    snapshots: Plain<v1.SnapshotsStatus>;
     memberChange?: MemberChangeReport;
-    watches?: Plain<v1.WatchesStatus, { resolvedAgeMs?: number }>;
+    watches: Plain<v1.WatchesStatus, { resolvedAgeMs?: number }>;
     identity?: IdentityReport;
-    load?: LoadStatus;
+    load: LoadStatus;
     access?: Plain<v1.AccessStatus>;
-    conditions?: Conditions;
+    conditions: Conditions;
     partitionDigests?: Uint8Array;
     partitionKeys?: readonly number[];
   }
@@ -74,10 +74,7 @@ export type ContentsReport = Plain<v1.StoreContents, { liveBytes?: number; deadB
 export type HintsReport = Plain<v1.HintsStatus>;
 export type IdentityReport = Plain<v1.IdentityStatus>;
 export type CertificateReport = Plain<v1.CertificateInUse>;
-export type Conditions = Plain<
-  v1.Conditions,
-  { injected: FaultSettings; stopIntent: StopIntent | '' }
->;
+export type Conditions = Plain<v1.Conditions, { injected: FaultSettings; stopIntent: StopIntent }>;
 export type IgnoredSetting = Plain<v1.IgnoredSetting>;
 export type StatusRequestOptions = Partial<Plain<v1.StatusRequest>>;
 

@@ -371,8 +371,7 @@ export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): U
   const { field, toWire } = CODECS[kind];
   const { placementVersion = 1 } = request as Partial<PartitionRpc>;
   // The placement version is the version of the member list by which the request was routed.
-  // Version 1 is omitted, as in release 0.1.0, which has no other version and never sends the
-  // field.
+  // An absent field means version 1.
   const placementField = placementVersion !== 1 && { placementVersion };
   return v1.Ask.encode({ [field]: toWire?.(request) ?? request, ...placementField }).finish();
 }

@@ -137,9 +137,9 @@ export class Forwarder {
    * Builds the status for a failure between this node and the member. It states no outcome, because
    * only the caller knows whether its call modifies anything.
    */
-  #transportFailureStatus({ code, message }: KvError) {
+  #transportFailureStatus({ message }: KvError) {
     return {
-      code: code === 'INCOMPATIBLE' ? grpcStatus.UNIMPLEMENTED : grpcStatus.UNAVAILABLE,
+      code: grpcStatus.UNAVAILABLE,
       details: `from ${this.options.nodeId} to ${message}`,
     };
   }

@@ -192,12 +192,6 @@ export async function startGrpcServer(options: GrpcServerOptions) {
       bufferBytes: clientBudget.bufferBytes + peerBudget.bufferBytes,
       memoryWaits: clientBudget.waits + peerBudget.waits,
     }),
-    /**
-     * Ends the channels of SDK clients once their calls have completed. The clients may reconnect.
-     */
-    drainClients() {
-      for (const channel of channels.keys()) if (channel.peerNodeId === '') channel.drain();
-    },
     /** Sets a service's status in the standard health check. All services start as not serving. */
     setServing,
     /**

@@ -52,7 +52,6 @@ import { hexToWire, v1 } from '../messages/messages.js';
 import { decodeBody, decodeReplicaScan, buildReplicaPageBody } from '../messages/range-codec.js';
 import { codeToWire } from '../messages/status.js';
 import { listMissing, explainTooOld } from '../../core/cluster/features.js';
-import { idsOf, MEMBER_LIST_FEATURE } from '../../core/members/member-list.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
@@ -189,10 +188,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       const clash = `another node also uses the id ${nodeId}, or this node dialed its own address`;
       return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
-    // A node can join only if its release supports membership changes.
-    const mayJoin = nodeId !== '' && hello.knows.includes(MEMBER_LIST_FEATURE);
-    const namesCluster = hello.clusterId !== '';
-    if (namesCluster && (mayJoin || idsOf(welcome.members).includes(nodeId))) return undefined;
+    if (hello.clusterId !== '' && nodeId !== '') return undefined;
     const who = nodeId === '' ? 'a client' : `node ${nodeId}`;
     const message = `${who} is not a member of cluster "${welcome.clusterName}", and only members use this channel`;
     return new KvError('WRONG_CLUSTER', message, { node: this.nodeId });

@@ -16,7 +16,7 @@ function scrapeExampleNode(): string {
   const took = { counts: [], sumMs: 0 };
   return formatNodeMetrics({
     ...STATUS,
-    watches: { resolvedAgeMs: 1 },
+    watches: { calls: 1, resolvedAgeMs: 1 },
     identity: { certificates: [{ name: '', role: '' }] },
     load: withOnes({
       requests: [{ operation: '', code: '', count: 1 }],

@@ -27,7 +27,6 @@ import { createVirtualTime } from '../../support/virtual-time.js';
 import { FakeCoordinator, recordOf, text, welcomeOf } from '../../support/fake-node.js';
 
 const DEADLINE_MS = 1_000;
-const NO_OLDER_MEMBERS: string[] = [];
 const { clock, timers } = createVirtualTime();
 const rolesThatRead = (prefix: string): Roles =>
   buildRoles(new Map([['orders', { read: [prefix], write: [] }]]));
@@ -36,7 +35,7 @@ const rolesThatRead = (prefix: string): Roles =>
 function guardOf(role: string, roles: () => Roles | undefined): AccessGuard {
   const principal = { role, name: 'shop', serial: '1', notBeforeMs: 0 };
   const audit = new AuditLog(silentLog, timers);
-  const access = { roles, revocations: new Revocations(), membersWithoutRoles: () => [], audit };
+  const access = { roles, revocations: new Revocations(), audit };
   return new AccessGuard({ from: 'a:1', principal }, access, clock);
 }
 
@@ -135,17 +134,7 @@ test('a revocation that was stored while clocks were ahead blocks no later chang
   };
   const put = { record: recordOf('access', after, /* wallMs */ 1), options };
   // An accepted change returns its description for the audit log.
-  expect(checkAccessChange(put, { wallMs: 0, maxDriftMs: 500 }, NO_OLDER_MEMBERS)).toEqual([
+  expect(checkAccessChange(put, { wallMs: 0, maxDriftMs: 500 })).toEqual([
     'revoked till at 1970-01-01T00:00:00.000Z',
   ]);
-});
-
-test('the access record cannot be changed while a member would ignore it', () => {
-  const put = {
-    record: text(''),
-    options: { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABLE' as const },
-  };
-  expect(() =>
-    checkAccessChange(put, welcomeOf(), /* members without role support */ ['n2']),
-  ).toThrow('the release on n2 would ignore');
 });

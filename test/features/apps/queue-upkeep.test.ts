@@ -5,11 +5,9 @@
 import * as v from 'valibot';
 import { expect, test, vi } from 'vitest';
 import type { Queue } from '../../../src/index.js';
-import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
-import { startClient } from './sim-client.js';
 
 const fail = () => Promise.reject(new Error('down'));
 const NO_RETRIES = { retries: 0, concurrency: 32, onError() {} };
@@ -64,20 +62,6 @@ test('concurrent retries make one job of each dead letter', () =>
     // `retry` returns the job's id to the one caller that wins, and undefined to the others.
     expect(results.filter(Boolean)).toHaveLength(6);
     expect(await queue.stats()).toMatchObject({ waiting: 6, dead: 0 });
-  }));
-
-test('a dead letter with a generated id can be retried before an upgrade is finalized', () =>
-  withThreeNodes(async (kv, sim) => {
-    // A dead letter as it is stored, with the generated id 1.
-    await kv.put('queue/q/#dead/1', '{"data":7}');
-    // Before an upgrade is finalized, the nodes may refuse transactions.
-    const { kv: client } = await startClient(sim, 'unfinalized', (call, link) => {
-      const refusal = { ...SUCCESS_RESPONSE, code: 'NOT_SUPPORTED', outcome: 'none' } as const;
-      if (call.kind === 'commit') void sim.sleep(1).then(() => call.onResponse(refusal));
-      else link.send(call);
-    });
-    expect(await client.queue('q').retry('1')).toBeDefined();
-    expect(await kv.queue('q').stats()).toMatchObject({ waiting: 1, dead: 0 });
   }));
 
 test('iterating over several pages of dead letters does not return retried jobs that fail again', () =>

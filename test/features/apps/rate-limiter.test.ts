@@ -1,7 +1,6 @@
 // A rate limiter adds to a counter with a TTL, so the count restarts in each time window.
 
 import { expect, test } from 'vitest';
-import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
 const CONNECTIONS = 6;
@@ -35,14 +34,4 @@ test('a busy counter restarts once per window, and its additions need no reads',
     expect(countWindows(await addUnderLoad(sim))).toBe(WINDOWS);
     const reads = sim.world.nodes.map(({ node }) => node?.coordinator.counters.reads);
     expect(reads).toEqual([0, 0, 0]);
-  }));
-
-test('a busy counter expires even if one node is too old to add with a TTL', () =>
-  withSimCluster(3, {}, async (sim) => {
-    const older = sim.machine('n1');
-    older.crash(/* powerLoss */ false);
-    older.knows = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
-    older.start();
-    await sim.until(() => older.node?.replica.connected === true);
-    expect(countWindows(await addUnderLoad(sim))).toBeGreaterThan(1);
   }));

@@ -14,7 +14,6 @@ import { MAX_CACHED_JOBS } from '../../../src/client/patterns/queues/job-cache.j
 import type { JobRecord, QueueKeys } from '../../../src/client/patterns/queues/job-record.js';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
 import { startWorker } from '../../../src/client/patterns/queues/worker.js';
-import { KvError } from '../../../src/core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
 import { sleep } from '../../../src/io/ports/timers.js';
 import { jsonCodec, type ScanOptions } from '../../../src/index.js';
@@ -31,7 +30,7 @@ const SETTLE_MS = 100;
  * that are not finished, and `changes` feeds the workers' watches. `scanMs` is the duration of a
  * scan for keys without values.
  */
-function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS, canWatch = true } = {}) {
+function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS } = {}) {
   const time = createVirtualTime();
   const pause = (ms: number) => sleep(time.timers, ms);
   const stored = new Map<string, { key: Buffer; value: StoredJob; version: Version }>();
@@ -78,7 +77,6 @@ function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS, canWatch = true } = {}) {
       yield* page;
     },
     async *watch({ signal }: { signal: AbortSignal }) {
-      if (!canWatch) throw new KvError('NOT_SUPPORTED', 'The nodes are too old.');
       const events = on(changes, 'change', { signal });
       // The first resolved timestamp tells the worker that its watch has started.
       yield { type: 'resolved', atMs: connection.wallMs() };
@@ -283,14 +281,4 @@ test('a sleeping worker notices that the wall clock has jumped past a due time',
   wallClock.offsetMs += 3_600_000;
   await time.advance(200);
   expect(stored.size).toBe(0);
-});
-
-test('if the nodes do not support watches, a worker still finds new jobs, and reports no error', async () => {
-  const { time, stored, addJobs, keys } = createFakeQueue({ canWatch: false });
-  const errors: unknown[] = [];
-  startWorker(keys, () => {}, { onError: (error) => void errors.push(error) });
-  await time.advance(500);
-  addJobs(3);
-  await time.advance(1_500);
-  expect([stored.size, errors]).toEqual([0, []]);
 });

@@ -129,30 +129,6 @@ test('the scans of a snapshot call a failing coordinator only once, and then use
     expect(failed).toEqual([...new Set(failed)]);
   }));
 
-test('a scan of a snapshot fails if the replicas run a release that ignores the snapshot time', () => {
-  const defect: Defect = {
-    name: 'an earlier release',
-    peer: (peer) =>
-      wrapPeer(peer, {
-        scan: (request, byMs) => peer.scan({ ...request, snapshotMs: undefined }, byMs),
-      }),
-  };
-  return onQuietCluster({ defect }, async (_, kv) => {
-    await expect(readSnapshot(await holdSnapshotVia(kv))).rejects.toThrow(
-      'runs a release without snapshots',
-    );
-  });
-});
-
-test('a scan of a snapshot fails if the coordinator ignores the snapshot time', () =>
-  onQuietCluster({}, async (_, kv) => {
-    const snapshot = await holdSnapshotVia(kv);
-    for (const { link } of connectionOf(kv).map.nodes) {
-      link.fetchPage = async () => ({ kind: 'page', entries: [], token: NO_BYTES });
-    }
-    await expect(readSnapshot(snapshot)).rejects.toMatchObject({ code: 'STALE' });
-  }));
-
 test('a replica sends only one large value per page of a snapshot, so that it reads none in vain', () => {
   let sent = 0;
   const defect: Defect = {

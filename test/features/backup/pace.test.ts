@@ -43,7 +43,6 @@ test('a backup pauses for as long as it has worked, unless all nodes are known t
     expect(await measurePause(fakeNode('get', 100))).toBe(50);
     expect(await measurePause(fakeNode('get', 0))).toBe(0);
     expect(await measurePause({ status: () => Promise.reject(new Error('down')) })).toBe(50);
-    expect(await measurePause({ status: async () => ({}) })).toBe(50);
     ended.abort();
   }));
 

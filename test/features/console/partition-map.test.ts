@@ -5,12 +5,10 @@
 import { expect, test } from 'vitest';
 import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { comparePartitions } from '../../../cli/ui/partition-map.js';
+import { STATUS } from '../../support/fake-node.js';
 
-/**
- * What a node reports about partition 0. A number stands for the partition's digest. A string is
- * the digest of all data, which is all that release 0.2.0 reports. Undefined means no response.
- */
-type Held = number | string | undefined;
+/** The digest that a node reports for partition 0. Undefined means no response. */
+type Held = number | undefined;
 
 function buildStatus(held: readonly Held[]): ClusterStatus {
   const members = held.map((_, at) => ({
@@ -25,7 +23,10 @@ function buildStatus(held: readonly Held[]): ClusterStatus {
       typeof one === 'number' ? Buffer.alloc(2_048).fill(one, 0, 8) : undefined;
     return {
       ...member,
-      report: one === undefined ? undefined : { digest: `${one}`, partitionDigests, peers: [] },
+      report:
+        one === undefined
+          ? undefined
+          : { ...STATUS, digest: `${one}`, partitionDigests, peers: [] },
     };
   });
   return { cluster: { members, replicationFactor: 3 }, nodes } as unknown as ClusterStatus;
@@ -38,8 +39,6 @@ test.each<[string, Held[], Held[], string]>([
   ['one replica stays behind', [2, 2, 1], [3, 3, 1], 'differs'],
   ['two differ and one does not respond', [2, 1, undefined], [2, 1, undefined], 'differs'],
   ['two agree and one does not respond', [1, 1, 1], [1, 1, undefined], 'unknown'],
-  ['nodes of 0.2.0 agree on all data', [1, '1', '1'], [1, '1', '1'], 'equal'],
-  ['nodes of 0.2.0 differ somewhere', [1, '1', '2'], [1, '1', '2'], 'unknown'],
 ])(
   'if %s, so that the digests go from %j to %j, the partition is shown as "%s"',
   (_, before, now, state) => {

@@ -255,14 +255,7 @@ test.each([
     answer: 'yes',
     intent: 'stopping',
   },
-  {
-    zones: 'abc',
-    replicas: 3,
-    // The empty intent counts as `none`.
-    intents: { n1: 'stopping', n3: '' },
-    answer: 'not-now',
-    intent: 'waiting',
-  },
+  { zones: 'abc', replicas: 3, intents: { n1: 'stopping' }, answer: 'not-now', intent: 'waiting' },
   { zones: 'aabbcc', replicas: 3, intents: { n1: 'stopping' }, answer: 'yes', intent: 'stopping' },
   {
     zones: 'aaabbb',
@@ -320,7 +313,6 @@ test('the next node waits while clients reconnect to one that has just started',
 test.each([
   ['waiting', 'n1 is refilling', /^n2 is waiting to stop: n1 is refilling.*SIGTERM/],
   ['stopping', 'n1 is about to stop', /^n2 is waiting to stop: n1 is about to stop/],
-  ['waiting', '', /^n2 is waiting to stop: .* because n3 does not answer/],
   ['stopping', '', /^$/],
   ['none', '', /^$/],
 ] as const)(

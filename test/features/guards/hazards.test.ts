@@ -18,11 +18,10 @@ import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { GUARDED_ACCEPTS_FEATURE } from '../../../src/core/paxos/accept-guard.js';
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { decodeRecord, hasIntent, headerOf } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
-import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
+import { type NodeResponse } from '../../../src/io/messages/link.js';
 import type { ApplyResponse, ApplyCall } from '../../../src/io/messages/peer.js';
 import { PartitionTransfer } from '../../../src/maintenance/members/partition-transfer.js';
 import { RecordGroup } from '../../../src/replica/commit/record-group.js';
@@ -511,20 +510,6 @@ test('a transaction whose keys have different replicas takes three or four round
     },
     { replication: 3 },
   ));
-
-test('a write succeeds on a replica of an earlier release while the disk of an upgraded one hangs', () =>
-  onNodes('abc', async (sim) => {
-    const old = sim.machine('n3');
-    old.crash(/* powerLoss */ false);
-    old.knows = KNOWN_FEATURES.filter((feature) => feature !== GUARDED_ACCEPTS_FEATURE);
-    old.start();
-    sim.world.network.delay(0, 2, 20);
-    await sim.sleep(10_000);
-    const guarded = holdBack(({ guard }) => guard !== undefined);
-    sim.machine('n2').disk.hangs = 'writes';
-    expect(await put(sim, 'n1', 'cas', IF_ABSENT)).toMatchObject({ result: RESULT_CODES.applied });
-    expect(guarded.size).toBe(0);
-  }));
 
 test('a replica whose guard has failed gets the record once another guard has held', () =>
   onNodes('abc', async (sim) => {

@@ -77,24 +77,16 @@ describe('a request for a change', () => {
       );
     }));
 
-  test.each([
-    // `old` is the node that runs an earlier release, if any.
-    { old: '', message: 'only once the cluster is finalized', advice: 'changed. Run' },
-    { old: 'n2', message: 'the release on n2 does not support', advice: 'Upgrade n2 first' },
-  ])(
-    'is refused before the upgrade is finalized, with the message $message',
-    ({ old, message, advice }) =>
-      withChangingCluster(THREE_NODES, async (sim) => {
-        const { features } = sim.node('n1').replica;
-        Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
-        features.featuresSupportedBy = (id) => (id === old ? [] : undefined);
-        await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
-          code: 'NOT_SUPPORTED',
-          message: expect.stringContaining(message),
-          advice: expect.stringContaining(advice),
-        });
-      }),
-  );
+  test('is refused before the upgrade is finalized', () =>
+    withChangingCluster(THREE_NODES, async (sim) => {
+      const { features } = sim.node('n1').replica;
+      Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
+      await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
+        code: 'NOT_SUPPORTED',
+        message: expect.stringContaining('only once the cluster is finalized'),
+        advice: expect.stringContaining('kvctl cluster finalize'),
+      });
+    }));
 
   test('is refused with the reason if one of its nodes cannot take part', () =>
     withChangingCluster(ONE_AND_A_SPARE, async (sim) => {

@@ -4,6 +4,7 @@ import { collectFindings } from '../../../cli/admin/findings/findings.js';
 import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
 import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
 import type { PeerStatusReport } from '../../../src/wire/messages/reports.js';
+import { STATUS } from '../../support/fake-node.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 
 const IDS = Array.from({ length: 100 }, (_, at) => `n${100 + at}`);
@@ -20,7 +21,7 @@ beforeAll(async () => {
  * pairs of nodes that cannot reach each other. The node `unreachable` does not respond to doctor.
  */
 function failuresOf(isCut: (a: string, b: string) => boolean, unreachable = '') {
-  const { load: _, ...report } = (real.nodes[0] as RespondingMember).report;
+  const report = { ...(real.nodes[0] as RespondingMember).report, load: STATUS.load };
   const members = IDS.map((id) => ({ id, address: id, zone: 'z' }));
   const nodes = members.map((member) => {
     const peers = IDS.filter((id) => id !== member.id).map((id) => ({

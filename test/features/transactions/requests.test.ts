@@ -82,23 +82,15 @@ describe('a transaction from kv.transaction()', () => {
       expect(transactionsOn(sim).commits.counts).toEqual({ committed: 1, lost: 0, aborted: 0 });
     }));
 
-  test.each([
-    [
-      'INVALID_ARGUMENT',
-      'kind: is unknown',
-      'n1 runs a release that does not support transactions',
-    ],
-    ['NOT_SUPPORTED', 'not finalized', 'not finalized'],
-  ] as const)('that an old cluster refuses with %s advises an upgrade', (code, refusal, message) =>
+  test('that an unfinalized cluster refuses advises finalizing', () =>
     onOneNode(async (kv) => {
-      around(TransactionCoordinator, 'begin', () => new KvError(code, refusal));
+      around(TransactionCoordinator, 'begin', () => new KvError('NOT_SUPPORTED', 'not finalized'));
       await expect(kv.transaction().delete('a').commit()).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',
-        message: expect.stringContaining(message),
-        advice: expect.stringContaining('Upgrade all nodes'),
+        message: expect.stringContaining('not finalized'),
+        advice: expect.stringContaining('kvctl cluster finalize'),
       });
-    }),
-  );
+    }));
 });
 
 const keep = (values: unknown) => values;

@@ -8,7 +8,7 @@
 
 import { describe, expect, test } from 'vitest';
 import type { Kv, WatchOptions } from '../../../src/index.js';
-import { KNOWN_FEATURES, type PageRequest } from '../../../src/io/messages/link.js';
+import { type PageRequest } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { WatchRecorder } from './watch-recorder.js';
 import { connectTo } from './sim-watcher.js';
@@ -286,16 +286,4 @@ describe('the watches of a connection', () => {
     };
     return withSimCluster(nodes, {}, scene, /* replication */ nodes);
   });
-
-  test('poll one by one on a node without watch groups', () =>
-    withSimCluster(1, {}, async (sim) => {
-      const node = sim.machine('n1');
-      node.crash(/* powerLoss */ false);
-      // Restart the node as a release that lacks this feature.
-      node.knows = KNOWN_FEATURES.filter((name) => name !== 'watch-groups');
-      node.start();
-      const { kv, callsDuring } = await connectRecording(sim);
-      const calls = await callsDuring(() => openWatches(sim, kv, users(3)));
-      expect(new Set(calls.map(({ kind }) => kind))).toEqual(new Set(['watch']));
-    }));
 });

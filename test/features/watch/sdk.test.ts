@@ -10,7 +10,6 @@ import { FakeCluster } from '../../unit/client/fake-cluster.js';
 import { runUntilSettled } from '../../unit/client/run-until.js';
 import type { SimNode } from '../../sim/world/node.js';
 import { WatchRecorder } from './watch-recorder.js';
-import { connectTo } from './sim-watcher.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
 function createEntries(value: string, count = 30): [string, string][] {
@@ -190,37 +189,21 @@ describe('a watch', () => {
       expect(cache.get('b')).toBe(1);
     }));
 
-  test('skips nodes whose release does not support watches', () =>
-    withSimCluster(3, {}, async ({ world }) => {
-      // Every node except n3 responds as a release without watches does.
-      const kv = await connectTo(world, 'c', async (link, ...call) =>
-        link.welcome?.nodeId === 'n3'
-          ? link.fetchPage(...call)
-          : { kind: 'failure', code: 'NOT_SUPPORTED', outcome: 'none', message: '' },
-      );
-      for (let i = 0; i < 5; i++) expect((await kv.cached()).resolved).toBeGreaterThan(0);
-    }));
-
   test.each([
-    [{}, 'does not support watches'],
     [null, 'options:'],
     [{ key: 'a', prefix: 'a' }, 'key:'],
     [{ from: 'yesterday' }, 'from:'],
     [{ from: 7 }, 'from:'],
     [{ consistency: 'ALL' }, 'consistency:'],
     [{ signal: 'stop' }, 'signal:'],
-  ])(
-    'with the options %j, on a release without watches, fails with "%s"',
-    async (options, words) => {
-      // Its nodes do not support watches. Invalid options are reported before that matters.
-      const cluster = new FakeCluster();
-      const watch = (await cluster.connect()).watch(options as WatchOptions);
-      expect(await runUntilSettled(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
-        'message',
-        expect.stringContaining(words),
-      );
-    },
-  );
+  ])('with the options %j, fails with "%s"', async (options, words) => {
+    const cluster = new FakeCluster();
+    const watch = (await cluster.connect()).watch(options as WatchOptions);
+    expect(await runUntilSettled(cluster, watch[Symbol.asyncIterator]().next())).toHaveProperty(
+      'message',
+      expect.stringContaining(words),
+    );
+  });
 });
 
 describe('a cached range', () => {

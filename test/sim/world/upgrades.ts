@@ -1,14 +1,9 @@
 // Simulates rolling upgrades. An earlier release is today's code with a shorter list of known
 // features (`SimNode.knows`).
 
-import {
-  filterFormatFeatures,
-  listMissing,
-  type FinalizedFeatures,
-} from '../../../src/core/cluster/features.js';
+import { listMissing, type FinalizedFeatures } from '../../../src/core/cluster/features.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
-import { GUARDED_ACCEPTS_FEATURE } from '../../../src/core/paxos/accept-guard.js';
 import { STAGED_COMMITS_FEATURE } from '../../../src/core/transactions/stages/stage-body.js';
 import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { ALL_STAGES } from '../../../src/replica/store/layout.js';
@@ -19,36 +14,16 @@ import { createStream } from './seed.js';
 import type { World } from './world.js';
 import { wrapPeer } from '../defects/wrap.js';
 
-/** A release that cannot add to counters, and cannot open finalized folders. */
-const OLDEST = listMissing(
-  [
-    'add',
-    'add-with-ttl',
-    'watch-groups',
-    GUARDED_ACCEPTS_FEATURE,
-    ...filterFormatFeatures(KNOWN_FEATURES),
-  ],
-  KNOWN_FEATURES,
-);
-/** A release whose transactions all use intents. */
+/** Stands for any release that lacks a format feature. Its transactions all use intents. */
 export const WITHOUT_STAGES = listMissing([STAGED_COMMITS_FEATURE], KNOWN_FEATURES);
 const STEP_MS = 900;
 const FINALIZE_TIMEOUT_MS = 2_000;
 const DEAD_TRIES = 10;
 const DEAD_PAUSE_MS = 20;
 
-function earlierRelease({ shape }: World): readonly string[] {
-  return shape.seed % 4 < 2 ? OLDEST : WITHOUT_STAGES;
-}
-
-/** Makes the cluster begin with the earlier release, on some nodes or on all. */
-export function mixReleases(world: World): void {
-  const stream = createStream(world.shape.seed, 'releases');
-  const { length } = world.nodes;
-  // A new cluster enables transactions by itself only if all its nodes run the same release.
-  const count = earlierRelease(world) === OLDEST ? 1 + stream.below(length) : length;
-  for (const node of stream.shuffled(world.nodes).slice(0, count))
-    node.knows = earlierRelease(world);
+/** Makes the cluster begin with the earlier release. */
+export function installEarlierRelease({ nodes }: World): void {
+  for (const node of nodes) node.knows = WITHOUT_STAGES;
 }
 
 /**
@@ -64,7 +39,7 @@ export async function operateUpgrade(world: World): Promise<void> {
   let wasAsked = false;
   const declared = new Set<string>();
   while (kernel.nowMs < endMs) {
-    const old = nodes.filter(({ knows }) => knows === earlierRelease(world));
+    const old = nodes.filter(({ knows }) => knows === WITHOUT_STAGES);
     const mayDeclare = shape.seed % 2 === 1 && old.length > 0 && old.length < nodes.length;
     // More than one are usually too many, and are refused.
     if (mayDeclare && stream.chance(old.length === 1 ? 0.9 : 0.1)) {
@@ -83,7 +58,7 @@ export async function operateUpgrade(world: World): Promise<void> {
       finalize(stream.pick(nodes));
       // A node goes back while the messages of finalizing are in flight.
       await kernel.sleep(stream.exponential(4 * shape.tempo.delayMs));
-      if (stream.chance(0.3)) install(stream.pick(nodes), earlierRelease(world));
+      if (stream.chance(0.3)) install(stream.pick(nodes), WITHOUT_STAGES);
     }
     await kernel.sleep(Math.max(0, Math.min(stream.exponential(STEP_MS), endMs - kernel.nowMs)));
     const problem = brokenLaw(world, wasAsked, declared);
@@ -121,7 +96,7 @@ function brokenLaw(
   declared: ReadonlySet<string>,
 ): string | undefined {
   const { nodes, forgot } = world;
-  const findNew = (features: readonly string[]) => listMissing(earlierRelease(world), features);
+  const findNew = (features: readonly string[]) => listMissing(WITHOUT_STAGES, features);
   const final = findNew(nodes.flatMap(({ node }) => node?.replica.features.report.final ?? []));
   const open: string[] = [];
   for (const { id, disk, node } of nodes) {

@@ -57,9 +57,8 @@ export async function upgrade(
     await runClosedLoop(warmUp, 64, { operations: chaosOptions.perSecond, durationMs: Infinity });
     const over = new AbortController();
     const running = load.run(chaosOptions.perSecond, over.signal);
-    // Release 0.1.0 has no transactions.
-    const bank = 'transaction' in oldSdk ? await Bank.open(endpoints, problem, earlier) : undefined;
-    const banking = bank?.run(chaosOptions.seed, () => !over.signal.aborted);
+    const bank = await Bank.open(endpoints, problem, earlier);
+    const banking = bank.run(chaosOptions.seed, () => !over.signal.aborted);
     try {
       await pause();
       load.latencies = quiet;
@@ -84,9 +83,9 @@ export async function upgrade(
       over.abort();
       await Promise.all([running, banking]);
       try {
-        await bank?.judge(tell);
+        await bank.judge(tell);
       } finally {
-        await bank?.close();
+        await bank.close();
       }
     }
   };

@@ -14,6 +14,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
 import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
+import { LATEST, RELEASED } from '../../released/releases.js';
 import { ROOT } from '../../support/paths.js';
 import type { Client } from '../hosts/client.js';
 import { shipped } from '../hosts/container.js';
@@ -33,8 +34,6 @@ const ROLLOUT = 'kubectl -n $NS rollout status statefulset/quorate';
 const KVCTL_IN_POD = 'kubectl -n $NS exec sts/quorate -- kvctl';
 const CHECK_ZONES = 'sh $CHART/check-zones.sh $NS';
 const HELM_TEST = 'helm test quorate -n $NS';
-const RELEASE_0_5_0 = 'c7abb74c';
-const RELEASE_0_6_0 = '84e8fa49';
 
 let network: Network;
 let kubernetes: Kubernetes;
@@ -285,12 +284,12 @@ test.concurrent('a rolling update waits for stale DNS records, and no request fa
 );
 
 test.concurrent(
-  'kubernetes.yml applies over that of 0.5.0, and Helm adopts the result',
+  'kubernetes.yml applies over that of the latest release, and Helm adopts the result',
   async () => {
-    const manifest = shippedIn(RELEASE_0_5_0, 'kubernetes.yml');
+    const manifest = shippedIn(RELEASED[LATEST], 'kubernetes.yml');
     await inNamespace('adopt', async (operator) => {
       writeFileSync(join(operator.folder, 'kubernetes.yml'), manifest);
-      const oldCommands = stepsUnder(shippedIn(RELEASE_0_5_0, 'README.md'), 'Kubernetes')
+      const oldCommands = stepsUnder(shippedIn(RELEASED[LATEST], 'README.md'), 'Kubernetes')
         .map(({ command }) => command.replace('cluster/deploy/', ''))
         .filter((command) => !/docker|doctor/.test(command));
       await operator.run(['kubectl create namespace $NS', ...oldCommands, ROLLOUT].join('\n'));
@@ -451,40 +450,38 @@ test.concurrent('an install that waits for every resource, as Flux does, needs n
   }),
 );
 
-test.concurrent('an upgrade from the chart of 0.6.0 keeps the pods, volumes and backups', () =>
-  inNamespace('released', async (operator) => {
-    const chart = operator.variables['CHART'] as string;
-    await operator.run(
-      `git -c safe.directory='*' -C ${ROOT} archive ${RELEASE_0_6_0}:cluster/deploy chart | tar -x`,
-    );
-    operator.variables['CHART'] = 'chart';
-    // That chart has no key groups.
-    await operator.follow([
-      ...replaceInCommands(guide('Install'), ',keyGroups=true', ''),
-      { command: ROLLOUT },
-    ]);
-    await operator.run(kvctlAs('shop', 'put old value'));
-    const uids = (): Promise<string> =>
-      operator.run(`
+test.concurrent(
+  'an upgrade from the chart of the latest release keeps the pods, volumes and backups',
+  () =>
+    inNamespace('released', async (operator) => {
+      const chart = operator.variables['CHART'] as string;
+      await operator.run(
+        `git -c safe.directory='*' -C ${ROOT} archive ${RELEASED[LATEST]}:cluster/deploy chart | tar -x`,
+      );
+      operator.variables['CHART'] = 'chart';
+      await operator.follow([...guide('Install'), { command: ROLLOUT }]);
+      await operator.run(kvctlAs('shop', 'put old value'));
+      const uids = (): Promise<string> =>
+        operator.run(`
         kubectl -n $NS get pvc -o jsonpath={..metadata.uid}
         kubectl -n $NS get statefulset quorate -o jsonpath={.status.updateRevision}`);
-    const before = await uids();
+      const before = await uids();
 
-    operator.variables['CHART'] = chart;
-    const upgrade = 'helm upgrade quorate $CHART -n $NS --wait --wait-for-jobs';
-    for (const reuse of ['--reuse-values', '--reset-then-reuse-values']) {
-      const preview = `${upgrade} ${reuse} --dry-run=server --set-json 'podSecurityContext={}'`;
-      expect(await operator.run(preview)).not.toMatch(/runAsUser|runAsGroup|fsGroup:/);
-    }
-    await operator.run(`${upgrade} --reuse-values`);
-    await operator.follow([...guide('Check the installation'), ...guide('Take a backup')]);
-    await operator.run(`${upgrade} --reset-then-reuse-values`);
-    expect(await operator.run('kubectl -n $NS get jobs')).not.toContain('bind');
-    await operator.run(`${upgrade} --reuse-values --set backup.enabled=false`);
-    expect(await uids()).toBe(before);
-    expect(operator.nodes).toHaveLength(3);
-    expect(await operator.run(kvctlAs('shop', 'get old'))).toContain('value');
-  }),
+      operator.variables['CHART'] = chart;
+      const upgrade = 'helm upgrade quorate $CHART -n $NS --wait --wait-for-jobs';
+      for (const reuse of ['--reuse-values', '--reset-then-reuse-values']) {
+        const preview = `${upgrade} ${reuse} --dry-run=server --set-json 'podSecurityContext={}'`;
+        expect(await operator.run(preview)).not.toMatch(/runAsUser|runAsGroup|fsGroup:/);
+      }
+      await operator.run(`${upgrade} --reuse-values`);
+      await operator.follow([...guide('Check the installation'), ...guide('Take a backup')]);
+      await operator.run(`${upgrade} --reset-then-reuse-values`);
+      expect(await operator.run('kubectl -n $NS get jobs')).not.toContain('bind');
+      await operator.run(`${upgrade} --reuse-values --set backup.enabled=false`);
+      expect(await uids()).toBe(before);
+      expect(operator.nodes).toHaveLength(3);
+      expect(await operator.run(kvctlAs('shop', 'get old'))).toContain('value');
+    }),
 );
 
 test.concurrent('with four machines in two zones, the third pod is not scheduled', () =>

@@ -3,22 +3,14 @@
 
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { beforeAll, expect, test } from 'vitest';
+import { expect, test } from 'vitest';
 import { connect } from '../../../src/index.js';
-import { builtCheckout, kvctlOf } from '../../released/checkout.js';
-import { RELEASED } from '../../released/releases.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL, kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
+import { kvctlOk, kvctlTranscript } from '../../support/kvctl.js';
 import { ProcessCluster, type NodeProcess } from '../../support/process-cluster.js';
 import { untilReady, untilState } from '../../support/readiness.js';
 
 const KEY_COUNT = 200;
-/** The kvctl of 0.9.0, the last release without cells. */
-let kvctlWithoutCells = '';
-
-beforeAll(() => {
-  kvctlWithoutCells = kvctlOf(builtCheckout(RELEASED['0.9.0']));
-}, 600_000);
 
 async function fill(endpoints: readonly string[]): Promise<void> {
   await using kv = await connect({ endpoints, timeoutMs: 30_000 });
@@ -35,40 +27,33 @@ async function wipe(cluster: ProcessCluster, nodes: readonly NodeProcess[]): Pro
   for (const { id } of nodes) rmSync(join(cluster.folder, id), { recursive: true });
 }
 
-test('added cells survive a downgrade to 0.9.0, and a membership change made by that release', async () => {
+test('added cells survive restarts and membership changes', async () => {
   await using cluster = await ProcessCluster.create(7);
-  const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
+  const n1 = cluster.node('n1');
   const first = cluster.nodes.slice(0, 3);
   const members = first.map(({ id, endpoint }) => `${id}=${endpoint}`).join();
   for (const node of cluster.nodes) {
     const joinFlags = first.includes(node) ? ['--members', members] : ['--seeds', n1.endpoint];
     const data = join(cluster.folder, node.id);
     node.args = ['--node', node.id, '--listen', node.endpoint, '--data', data, ...joinFlags];
-    if (node === n2) node.program = kvctlWithoutCells;
     node.launch();
   }
   await untilReady(first);
   await fill([n1.endpoint]);
   expect(await runOn(n1, 'cluster add n4 n5 n6 --dry-run')).toContain('With --cells');
   expect(await runOn(n1, 'cluster add --cells n4 n5')).toMatch(/^4: .*new nodes, not 2/);
-  expect(await runOn(n2, 'cluster add --cells n4 n5 n6')).toContain('Upgrade n2 first');
-  // The node of 0.9.0 must refuse to remove a cell, which is a kind of change that it does not
-  // know.
-  const removal = { kind: 'remove', id: 'n3', cell: true, absent: [] } as const;
-  await expect(n2.ask((client) => client.changeMembers(removal))).rejects.toThrow('kind');
   expect(await runOn(n1, 'cluster add --cells n4 n5 n6')).toMatch(/^0: .*n4 joins cell:2/s);
 
-  const restartWith = async (program: string, nonMember: string): Promise<void> => {
+  const restartAll = async (nonMember: string): Promise<void> => {
     await Promise.all(cluster.nodes.map((node) => node.stop()));
-    for (const node of cluster.nodes) Object.assign(node, { program }).launch();
+    for (const node of cluster.nodes) node.launch();
     await untilReady(cluster.nodes.filter(({ id }) => id !== nonMember));
   };
-  await restartWith(kvctlWithoutCells, 'n7');
+  await restartAll('n7');
   expect(await runOn(n1, 'cluster replace n6 --with n7')).toMatch(/^0: .*n7 joins with 122 /s);
   expect(await countOn(n1)).toBe(KEY_COUNT);
-  expect(await runOn(n1, 'cluster remove n7 --dry-run')).toContain('n1 would hold 256 of 256');
 
-  await restartWith(KVCTL, 'n6');
+  await restartAll('n6');
   expect(await runOn(n1, 'cluster remove n7')).toMatch(/^0: .*n1 would hold 256.*n7 leaves/s);
   expect(await runOn(n1, 'cluster add --cells n6')).toMatch(/^0: .*n6 joins cell:2/s);
   expect(await runOn(n1, 'cluster remove --cell n2')).toMatch(
@@ -83,14 +68,12 @@ test('a cluster that starts with cells refuses a node without --cells, and notic
   const { args } = n6;
   await fill(cluster.endpoints);
 
-  // Without --cells, n6 is refused: first with its folder, in both releases, and then without it.
+  // Without --cells, n6 is refused: first with its folder, and then without it.
   await n6.stop();
   n6.args = args.filter((arg) => arg !== '--cells');
-  for (const program of [kvctlWithoutCells, KVCTL]) {
-    Object.assign(n6, { program, log: '' }).launch();
-    expect(await n6.ended()).not.toBe(0);
-    expect(n6.log).toContain('WRONG_CLUSTER');
-  }
+  Object.assign(n6, { log: '' }).launch();
+  expect(await n6.ended()).not.toBe(0);
+  expect(n6.log).toContain('WRONG_CLUSTER');
   await wipe(cluster, [n6]);
   n6.launch();
   await eventually('n6 says why', () => n6.log.includes('only n1 runs with --cells'));
@@ -124,7 +107,6 @@ test('a cluster that starts with cells refuses a node without --cells, and notic
   // After a membership change, the folder has the member list, so the flag is no longer needed.
   await n1.stop();
   Object.assign(n1, {
-    program: kvctlWithoutCells,
     args: n1.args.filter((arg) => arg !== '--cells'),
   }).launch();
   await untilReady(cluster.nodes.slice(0, 3));

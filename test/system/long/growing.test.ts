@@ -9,13 +9,11 @@ import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
 import type * as sdk from '../../../src/index.js';
-import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { builtLatest, kvctlOf } from '../../released/checkout.js';
 import { eventually } from '../../support/eventually.js';
 import { kvctl, KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess, ProcessCluster } from '../../support/process-cluster.js';
-
-const RELEASE_0_1_0 = '4bc9043';
 
 /** Returns the exit code, then the notes of kvctl, then its result. */
 async function kvctlOn({ endpoint }: NodeProcess, line: string): Promise<string> {
@@ -40,8 +38,8 @@ function untilKvctlPrints(node: NodeProcess, line: string, text: string): Promis
   return eventually(`${line}: ${text}`, async () => (await kvctlOn(node, line)).includes(text));
 }
 
-test('a cluster of release 0.1.0 moves to a new node, and a client of that release follows', async () => {
-  const earlier = builtCheckout(RELEASE_0_1_0);
+test('a cluster of the latest release moves to a new node, and a client of that release follows', async () => {
+  const earlier = builtLatest();
   await using cluster = await ProcessCluster.start(2, [], kvctlOf(earlier));
   const [n1, n2] = [cluster.node('n1'), cluster.node('n2')];
   const { connect } = (await import(
@@ -51,14 +49,12 @@ test('a cluster of release 0.1.0 moves to a new node, and a client of that relea
   onTestFinished(() => kv.close());
   for (const node of [n1, n2]) {
     await kv.put('key', 'value');
-    expect(await kvctlOn(n1, 'cluster remove n2')).toContain(`Upgrade ${node.id} first`);
     await node.stop();
     node.program = KVCTL;
     node.launch();
     await cluster.ready();
   }
-  expect(await kvctlOn(n1, 'cluster remove n2')).toContain('kvctl cluster finalize');
-  await untilKvctlPrints(n1, 'cluster finalize', 'is final');
+  await untilKvctlPrints(n1, 'cluster finalize', 'already finalized');
   await startJoiningNode('n3', cluster);
   expect(await kvctlOn(n1, 'cluster remove n2')).toMatch(/^0: /);
   expect(await kvctlOn(n1, 'cluster replace n1 --with n3')).toContain('Members: n3;');

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
-import { RELEASED } from '../../released/releases.js';
+import { LATEST, RELEASED } from '../../released/releases.js';
 import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
@@ -71,7 +71,12 @@ async function runApplication(endpoints: readonly string[]): Promise<void> {
 }
 
 test.for([
-  { name: 'from 0.9.0 to key groups', release: RELEASED['0.9.0'], from: [], to: KEY_GROUPS_FLAGS },
+  {
+    name: 'from the latest release to key groups',
+    release: RELEASED[LATEST],
+    from: [],
+    to: KEY_GROUPS_FLAGS,
+  },
   {
     name: 'from key groups to a cluster without',
     release: undefined,

@@ -6,28 +6,26 @@ import { expect, test } from 'vitest';
 import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import * as current from '../../../src/index.js';
-import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { builtLatest, kvctlOf } from '../../released/checkout.js';
 import { loadModule } from '../../released/releases.js';
 import { Load } from '../../features/tls/load.js';
 import { eventually } from '../../support/eventually.js';
-import { KVCTL, kvctlOk } from '../../support/kvctl.js';
+import { KVCTL } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
-const RELEASE_0_1_0 = '4bc9043';
-
-/** Release 0.1.0 without TLS; this release with and without TLS; this release with TLS only. */
+/** The latest release without TLS; this release with and without TLS; this release with TLS only. */
 type MigrationPhase = 'released' | 'mixed' | 'secure';
 
-test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no request fails', async () => {
-  const checkout = builtCheckout(RELEASE_0_1_0);
+test('a cluster of the latest release moves to TLS, back, and to TLS for good, and no request fails', async () => {
+  const checkout = builtLatest();
   const released = await loadModule<typeof current>(checkout, 'src/index.js');
   await using cluster = await ProcessCluster.start(3, [], kvctlOf(checkout));
   const folder = join(cluster.folder, 'identities');
   await CaFolder.init(folder, 'test', parseSetting('members', cluster.members, 'members'));
   const admin = join(folder, 'admin.pem');
 
-  async function restart(phase: MigrationPhase, load: Load, nodes = cluster.nodes): Promise<void> {
-    for (const node of nodes) {
+  async function restart(phase: MigrationPhase, load: Load): Promise<void> {
+    for (const node of cluster.nodes) {
       expect(await node.stop()).toBe(0);
       node.program = phase === 'released' ? kvctlOf(checkout) : KVCTL;
       node.clientIdentity = phase === 'released' ? '' : admin;
@@ -39,16 +37,8 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   }
 
   await using plain = new Load(await released.connect({ endpoints: cluster.endpoints }), 'plain');
-  await restart('mixed', plain, cluster.nodes.slice(0, 2));
-  // While n3 still runs 0.1.0, roles and revocations are refused.
-  for (const line of ['role set orders --read orders/', 'revoke admin']) {
-    const flags = ['--identity', admin, '--endpoints', cluster.endpoints.join(',')];
-    await expect(kvctlOk([...line.split(' '), ...flags])).rejects.toThrow(
-      'the release on n3 would ignore roles and revocations',
-    );
-  }
-  await restart('mixed', plain, cluster.nodes.slice(2));
-  // Try a client with TLS, and then go back to 0.1.0.
+  await restart('mixed', plain);
+  // Try a client with TLS, and then go back to the latest release.
   await using trial = new Load(await current.connect({ identity: admin }), 'trial');
   await trial.goesOn();
   await trial[Symbol.asyncDispose]();

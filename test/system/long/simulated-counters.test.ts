@@ -29,17 +29,6 @@ test('an addition counts once under every kind of fault', async () => {
   for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed)).toEqual([]);
 });
 
-test('an addition counts once if one node ignores the option for additions, as release 0.1.0 does', async () => {
-  const defect: Defect = {
-    name: 'a node of the first release',
-    linker: (linker) =>
-      wrapLinker(linker, (call, link) =>
-        link.send(link.endpoint.endsWith(':7101') ? callLike(call, {}) : call),
-      ),
-  };
-  for (const seed of [1, 2, 3, 4]) expect(await problemsOf(seed, defect)).toEqual([]);
-});
-
 /**
  * Loses the response to the first attempt of each addition. A node recognizes a retry by its
  * version, so with `restamps`, which gives the retry a new version, it adds a second time.

@@ -24,7 +24,8 @@ import {
   panelQueries,
   promtool,
 } from '../../features/observability/promtool.js';
-import { builtCheckout, kvctlOf } from '../../released/checkout.js';
+import { builtLatest, kvctlOf } from '../../released/checkout.js';
+import { LATEST } from '../../released/releases.js';
 import { eventually } from '../../support/eventually.js';
 import { days } from '../../support/identities.js';
 import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
@@ -36,7 +37,6 @@ import { askAs, settingsFor } from '../../support/unary-calls.js';
 
 /** Alerts that may also fire merely because the machine is busy. */
 const LOAD_DEPENDENT_ALERTS = ['Slow', 'DiskSlow', 'Overloaded'];
-const RELEASE_0_1_0 = '4bc9043';
 const KEY = Buffer.from('k');
 /**
  * A preloaded module: SIGWINCH fills the node's heap, and SIGUSR2 moves its clocks an hour forward.
@@ -256,7 +256,7 @@ test('doctor and an alert report a heap that is nearly full', async () => {
 });
 
 test('an hour later, doctor names an unfinished upgrade, and replicas that were not repaired', async () => {
-  await using cluster = await ProcessCluster.start(2, [], kvctlOf(builtCheckout(RELEASE_0_1_0)));
+  await using cluster = await ProcessCluster.start(2, [], kvctlOf(builtLatest()));
   const settings = settingsFor(cluster.endpoints);
   cluster.node('n1').program = KVCTL;
   for (const node of cluster.nodes) {
@@ -266,7 +266,7 @@ test('an hour later, doctor names an unfinished upgrade, and replicas that were 
   await cluster.ready();
   expect(JSON.stringify(await diagnose(settings))).not.toMatch(/mixed-releases|replicas-differ/);
   for (const node of cluster.nodes) node.signal('SIGUSR2');
-  await untilDoctorReports(settings, 'mixed-releases', 'n2 runs 0.1.0, which does not report');
+  await untilDoctorReports(settings, 'mixed-releases', `n2 runs ${LATEST}`);
   await cluster.node('n2').stop();
   cluster.node('n1').signal('SIGUSR2');
   await untilDoctorReports(settings, 'n1 and n2 have not been confirmed in sync');

@@ -1,16 +1,17 @@
 // A node reports the features that it `knows`, those that it `needs` its peers to know, those that
-// are `final`, and those that are `pending` until `finalize` runs. An old node reports none of
-// these. A report of undefined stands for an unreachable node.
+// are `final`, and those that are `pending` until `finalize` runs. A report of undefined stands
+// for an unreachable node.
 
 import { expect, test } from 'vitest';
 import { describeUpgrade, explainRejection } from '../../../cli/admin/upgrade-view.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import { STATUS as OLD } from '../../support/fake-node.js';
+import { STATUS } from '../../support/fake-node.js';
 
 // The status of a node at each step of an upgrade: with the old release, with the new release,
 // after `finalize` has begun, and after it is complete.
 /** The only new feature here is the one that is itself named `finalize`. */
 const FEATURES = ['finalize'];
+const OLD = { ...STATUS, upgrade: { knows: [], needs: [], final: [], pending: [] } };
 const UPGRADED = { ...OLD, upgrade: { knows: FEATURES, needs: [], final: [], pending: FEATURES } };
 const FINALIZING = { ...OLD, upgrade: { ...UPGRADED.upgrade, needs: FEATURES } };
 const FINALIZED = { ...OLD, upgrade: { ...FINALIZING.upgrade, final: FEATURES, pending: [] } };
@@ -20,7 +21,6 @@ function describeNodes(...reports: (NodeStatusReport | undefined)[]): string {
 }
 
 test('the status of a cluster names the next step of an upgrade, and whom it waits for', () => {
-  expect(describeNodes(OLD, OLD)).toBe('Features supported by all nodes: those of release 0.1.0');
   expect(describeNodes(UPGRADED, OLD, OLD)).toContain(
     'waiting for the new release on n2, n3 (for finalize)',
   );

@@ -1,10 +1,8 @@
-// Tests `kv.counter` against fake nodes, in virtual time. Current nodes add to a counter
-// themselves. With older nodes, the SDK reads the counter and replaces it by compare-and-set.
+// Tests `kv.counter` against fake nodes, in virtual time.
 //
 // A `script` says how the next calls are treated, one entry per call, and a node's `behavior`
 // applies after that. A call that hangs gets no response, but takes effect if `stores` is set.
-// `cluster.knows` lists the features that the nodes report, and `cluster.adds` says whether they
-// really can add. `runUntilResolved` advances the time until a promise resolves, and
+// `runUntilResolved` advances the time until a promise resolves, and
 // `runUntilSettled` returns the promise's value or error.
 //
 // The `outcome` of a failure is `none` if the request certainly had no effect, and otherwise
@@ -15,14 +13,12 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import { KvError } from '../../../src/core/errors.js';
-import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { FakeCluster, type Behavior } from './fake-cluster.js';
 import { runUntilSettled, runUntilResolved } from './run-until.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behavior = { kind: 'hang', stores: true };
 const HANG: Behavior = { kind: 'hang', stores: false };
-const FEATURES_WITHOUT_TTL = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
 
 const kindsSentTo = (cluster: FakeCluster) => cluster.sent.map(({ kind }) => kind);
 
@@ -36,21 +32,11 @@ const anyTrouble = fc.constantFrom<Behavior>(
   { kind: 'refuse', code: 'OVERLOADED', outcome: 'none' },
 );
 
-describe.each([
-  { nodes: 'nodes that can add', adds: true },
-  { nodes: 'older nodes that cannot add', adds: false },
-])('a counter on $nodes', ({ adds }) => {
-  function createCluster(): FakeCluster {
-    const cluster = new FakeCluster();
-    cluster.knows = adds ? KNOWN_FEATURES : [];
-    cluster.adds = adds;
-    return cluster;
-  }
-
+describe('a counter', () => {
   test('counts every addition once, whatever happens to its calls', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(anyTrouble, { maxLength: 40 }), async (script) => {
-        const cluster = createCluster();
+        const cluster = new FakeCluster();
         const kvs = await Promise.all([0, 1, 2].map(() => cluster.connect()));
         cluster.script = [...script];
         const given = kvs.flatMap((kv) =>
@@ -84,7 +70,7 @@ describe.each([
   });
 
   test('gives concurrent callers their partial sums, in the order of their calls', async () => {
-    const cluster = createCluster();
+    const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     const deltas = [1, 2, 3, -1, -5, 10];
     const sums = await runUntilResolved(cluster, Promise.all(deltas.map((n) => counter.add(n))));
@@ -92,7 +78,7 @@ describe.each([
   });
 
   test('starves none of several connections that compete for it', async () => {
-    const cluster = createCluster();
+    const cluster = new FakeCluster();
     const untilMs = cluster.time.clock.monotonicMs() + 3_000;
     const counting = Array.from({ length: 4 }, async () => {
       const counter = (await cluster.connect()).counter('hits');
@@ -108,7 +94,7 @@ describe.each([
   });
 
   test('times out an addition on time, even if it waits behind an addition with a longer timeout', async () => {
-    const cluster = createCluster();
+    const cluster = new FakeCluster();
     const counter = (await cluster.connect()).counter('n');
     for (const node of cluster.nodes) node.behavior = HANG;
     const first = counter.add(1, { timeoutMs: 5_000 });
@@ -123,7 +109,7 @@ describe.each([
   });
 
   test('refuses a key that holds no counter, and a sum beyond the safe integers', async () => {
-    const cluster = createCluster();
+    const cluster = new FakeCluster();
     const kv = await cluster.connect();
     await runUntilResolved(cluster, kv.put('n', 'twelve', LINEARIZABLE));
     const error = await runUntilSettled(cluster, kv.counter('n').add(1));
@@ -150,7 +136,7 @@ describe.each([
     const startTtlMs = { expired: 1, lasting: undefined, expiring: 180_000 };
     await fc.assert(
       fc.asyncProperty(anyStart, fc.array(anyCall, { maxLength: 5 }), async (start, calls) => {
-        const cluster = createCluster();
+        const cluster = new FakeCluster();
         const kv = await cluster.connect();
         let expected: { sum: number; ttlMs: number | undefined } | undefined;
         if (start !== 'absent') {
@@ -177,7 +163,7 @@ describe.each([
   });
 
   test('stays absent when 0 is added', async () => {
-    const cluster = createCluster();
+    const cluster = new FakeCluster();
     const kv = await cluster.connect();
     expect(await runUntilResolved(cluster, kv.counter('n').add(0))).toBe(0);
     expect(await runUntilResolved(cluster, kv.get('n'))).toBeUndefined();
@@ -320,31 +306,6 @@ describe('an addition with a time to live', () => {
     const adds = kvs.flatMap((kv) => [0, 1].map((delta) => kv.counter('n').add(delta, WITH_TTL)));
     expect(Math.max(...(await runUntilResolved(cluster, Promise.all(adds))))).toBe(4);
     expect(kindsSentTo(cluster)).toEqual(['put', 'put', 'put', 'put']);
-  });
-
-  test('uses compare-and-set on nodes that can add only without a time to live', async () => {
-    const cluster = new FakeCluster();
-    cluster.knows = FEATURES_WITHOUT_TTL;
-    const counter = (await cluster.connect()).counter('n');
-    await runUntilResolved(cluster, counter.add(1));
-    await runUntilResolved(cluster, counter.add(1, WITH_TTL));
-    expect(kindsSentTo(cluster)).toEqual(['put', 'get', 'put']);
-  });
-
-  test.each([
-    ['is lost', HANG],
-    ['takes effect', STORE_AND_HANG],
-  ])('counts once and expires if it %s, and the retry reaches an older node', async (_, first) => {
-    const cluster = new FakeCluster();
-    const kv = await cluster.connect();
-    cluster.script = [first];
-    const adding = kv.counter('n').add(2, WITH_TTL);
-    await cluster.time.advance(1);
-    expect(kindsSentTo(cluster)).toEqual(['put']);
-    cluster.addsWithTtl = false;
-    expect(await runUntilResolved(cluster, adding)).toBe(2);
-    expect(await runUntilResolved(cluster, kv.counter('n').get())).toBe(2);
-    expect(await runUntilResolved(cluster, kv.getEntry('n'))).toHaveProperty('expiresAtMs');
   });
 
   test('does not create the counter again if it is retried after the counter has expired', async () => {

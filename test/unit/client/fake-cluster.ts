@@ -104,7 +104,7 @@ export class FakeNode {
       maxDriftMs: 500,
       maxKeyBytes: 4_096,
       maxValueBytes: 1_048_576,
-      knows: this.cluster.knows,
+      knows: KNOWN_FEATURES,
     };
   }
 
@@ -126,18 +126,13 @@ export class FakeCluster implements Linker {
   readonly opened: string[] = [];
   /** The maximum length of a page, whatever the request says. */
   pageLimit = Infinity;
-  /** The features that nodes report, which decide whether they can add to counters. */
-  knows: readonly string[] = KNOWN_FEATURES;
-  /**
-   * Whether nodes perform counter additions, and those with a time to live, whatever they report.
-   */
+  /** False to make nodes decline additions, so that the SDK uses compare-and-set. */
   adds = true;
-  addsWithTtl = true;
   /** Further endpoints that lead to the same nodes. */
   readonly aliases = new Map<string, string>();
   /** The behaviors for the next calls to any node. Used before the scripts of the nodes. */
   script: Behavior[] = [];
-  /** False to behave like nodes of an earlier release. */
+  /** False if the replicas do not know how long a lock has been unchanged. */
   reportsLockAges = true;
   /** Whether a canceled call can still get its response, as if that had already been on its way. */
   respondsAfterCancel = false;
@@ -231,7 +226,7 @@ export class FakeCluster implements Linker {
     if (call.options.level === 'LINEARIZABLE') {
       const { options, ...rest } = copyCall(call);
       const add = this.adds ? options.add : 0;
-      const addWithTtl = this.adds && this.addsWithTtl ? options.addWithTtl : 0;
+      const addWithTtl = this.adds ? options.addWithTtl : 0;
       const asked = { ...rest, options: { ...options, add, addWithTtl } };
       const { lockAgeMs, ...response } = this.#register.execute(asked, nowMs);
       return lockAgeMs === undefined || !this.reportsLockAges
@@ -363,7 +358,8 @@ export class FakeLink implements Link {
       return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'not open' };
     }
     if (request.kind !== 'scan' && request.kind !== 'snapshot') {
-      return { kind: 'failure', code: 'NOT_SUPPORTED', outcome: 'none', message: 'no watches' };
+      const code = node.behavior.kind === 'refuse' ? node.behavior.code : 'NOT_SUPPORTED';
+      return { kind: 'failure', code, outcome: 'none', message: 'no watches' };
     }
     cluster.scans.push({ node: node.member.id, request });
     const behavior = node.script.shift() ?? node.behavior;

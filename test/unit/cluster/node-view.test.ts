@@ -4,47 +4,15 @@
 import { describe, expect, test } from 'vitest';
 import { listNodeSpecs } from '../../../cluster/state/layout.js';
 import { notServingReason, unreadyReason, type NodeView } from '../../../cluster/node-view.js';
-import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { NodeStatusReport, PeerStatusReport } from '../../../src/wire/messages/reports.js';
+import { STATUS } from '../../support/fake-node.js';
 
 const report: NodeStatusReport = {
-  nodeId: 'n1',
-  clusterName: 'local',
-  clusterId: '0011223344556677',
-  clusterIdentity: '',
-  release: '0.1.0',
+  ...STATUS,
   state: 'serving',
   reason: '',
-  uptimeMs: 1,
-  wallMs: 1,
-  hlc: ZERO_VERSION,
-  offsetMs: 0,
-  driftRefusals: 0,
-  commitCounter: 0,
-  storeBytes: 0,
-  storeReads: 0,
-  digest: '',
-  inFlight: 0,
-  memoryBytes: 0,
-  setAside: [],
-  contents: undefined,
   peers: [],
   faults: [],
-  writes: 0,
-  reads: 0,
-  repairs: 0,
-  shed: 0,
-  writer: '0011223344556677',
-  incarnation: '0011223344556677',
-  hints: { owed: [], delivered: 0, dropped: 0 },
-  repair: {
-    treesReady: true,
-    partitionsDiffering: 0,
-    keys: 0,
-    bytes: 0,
-    corruptKeys: 0,
-    rounds: [],
-  },
   members: [],
 };
 

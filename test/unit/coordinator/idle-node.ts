@@ -34,7 +34,6 @@ export function idleNodeOptions(clock: Clock) {
     isDiskOverdue: () => false,
     incarnations: { version: 0, changedAt: () => 0 },
     features: { report: NO_FEATURES, isNew: false, mayBeBehind: false },
-    featuresSupportedBy: () => undefined,
     lockAges: { peek: () => 0 },
     horizonOf: () => NO_HORIZON,
     changes,

@@ -154,18 +154,6 @@ test.each([
   ]);
 });
 
-test('a full page is accepted from a node of an earlier release, which knows no page digests', async () => {
-  const cluster = createCluster(3, 3);
-  for (const key of KEYS) hold(cluster, key, [1, 1, 1]);
-  const [n1, n2] = cluster.peers as [MemoryPeer, MemoryPeer, MemoryPeer];
-  const scan = n2.scan.bind(n2);
-  n2.scan = (request, deadlineMs) => scan({ ...request, asDigest: false }, deadlineMs);
-  hold(cluster, 'key-07', [1, 2]);
-  expect(names(await cluster.scanAll())).toEqual(KEYS);
-  expect([n1.scans.length, n2.scans.length]).toEqual([1, 1]);
-  expect(versionOf(n1.records.get('key-07') as Uint8Array).wallMs - START_MS).toBe(2);
-});
-
 test.each([1, 2])(
   'a count returns the newest key, the last key and the number of the others (n2 and n3 at version %i)',
   async (second) => {

@@ -25,7 +25,6 @@ function createPass() {
     replica,
     log,
     timing: { horizonLagMs: 1_000, horizonEveryMs: 100 },
-    allMembersHave: () => true,
     confirmedWallMs: () => 8_000,
     placement: () => ({ members: ids.map((id) => ({ id })), preference: [[0], [1], [2], [1]] }),
     memberStatuses: () =>

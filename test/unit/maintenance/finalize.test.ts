@@ -13,8 +13,8 @@ import { refused } from '../../../src/replica/failure.js';
 import { FORMAT_KEY, unseal } from '../../../src/replica/store/meta.js';
 import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
 
-/** The features of a release from before finalization: none. */
-const EARLIER: readonly string[] = [];
+/** Stands for a release that the handshake admits, but that lacks the features to finalize. */
+const EARLIER: readonly string[] = ['key-groups'];
 /** Long enough for nodes to connect and exchange their features. */
 const SETTLED_MS = 10_000;
 

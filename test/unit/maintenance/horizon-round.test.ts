@@ -75,7 +75,6 @@ async function createCluster(
     peerOf: (id) => (id === 'n1' ? self : peers[Number(id.slice(1)) - 2]),
     placement: () => placement,
     memberStatuses: () => [],
-    allMembersHave: () => true,
     confirmedWallMs: () => clock.wallMs(),
     timing: { ...DEFAULT_TIMING, horizonEveryMs: SELDOM_MS },
     clock,

@@ -14,6 +14,7 @@ import {
   ChannelClient,
   type ChannelClientOptions,
 } from '../../../src/wire/channel/channel-client.js';
+import { buildClientHello } from '../../../src/wire/messages/handshake.js';
 import { PROTOCOL_VERSION, v1 } from '../../../src/wire/messages/messages.js';
 import { OutgoingCall } from '../../../src/wire/channel/outgoing-call.js';
 import { KV_SERVICE } from '../../../src/wire/messages/services.js';
@@ -79,7 +80,7 @@ function connect(
   const channel = new ChannelClient({
     endpoint,
     path: KV_SERVICE.channel.path,
-    hello: { protocol: PROTOCOL_VERSION },
+    hello: buildClientHello(),
     onState: (state) => states.push(state),
     retryRefused: false,
     limits: DEFAULT_LIMITS,

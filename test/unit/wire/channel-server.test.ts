@@ -381,16 +381,13 @@ describe('a hello', () => {
     expect(channel.status?.code).toBe(9);
   });
 
-  test('between nodes is refused from a client, a non-member that cannot join, and a node with the same id', async () => {
-    // A node cannot join if its release has no changes of the member list.
-    const cannotJoin = { ...facts, knows: [] };
+  test('between nodes is refused from a client and a node with the same id', async () => {
     for (const [nodeId, message] of [
       ['', /a client is not a member/],
-      ['n7', /node n7 is not a member/],
       ['n1', /also uses the id n1/],
     ] as const) {
       const channel = openRaw(client, PEER_SERVICE.channel);
-      greet(channel, buildNodeHello(nodeId, cannotJoin));
+      greet(channel, buildNodeHello(nodeId, facts));
       const error = await endOf(channel);
       expect(error.code).toBe('WRONG_CLUSTER');
       expect(error.message).toMatch(message);

@@ -3,7 +3,9 @@
 // and those that it `needs` because its cluster has finalized them.
 
 import { Client, credentials } from '@grpc/grpc-js';
-import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { afterEach, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { gossipUpdatesFromWire } from '../../../src/wire/messages/rpc-fields.js';
 import { receiptFromWire } from '../../../src/wire/messages/codec.js';
 import { checkWelcome, buildNodeHello } from '../../../src/wire/messages/handshake.js';
@@ -17,6 +19,7 @@ import { endOf, greet, openRaw, send, type RawChannel } from './raw-client.js';
 /** Field 99, of no bytes. No message has it. */
 const UNKNOWN_FIELD = Buffer.from('9a0600', 'hex');
 const UNKNOWN_NUMBER: number = 99;
+const EARLIER = { knows: KNOWN_FEATURES.filter((name) => name !== 'finalize') };
 const PING = { kind: v1.CallKind.CALL_PING };
 
 let node: FakeNode;
@@ -53,9 +56,15 @@ async function answerTo(channel: RawChannel, call: v1.Call.$Properties): Promise
 
 describe('a node of a later release', () => {
   test('is served if the two share a protocol', async () => {
-    const channel = peerThatSays({ protocol: 2, highestProtocol: 7, knows: ['later'] });
+    const channel = peerThatSays({
+      protocol: 2,
+      highestProtocol: 7,
+      knows: [...KNOWN_FEATURES, 'later'],
+    });
     expect(await answerTo(channel, PING)).toBe('ok');
-    expect(checkWelcome({ protocol: 3, highestProtocol: 7 }, 'n2')).toBeUndefined();
+    expect(
+      checkWelcome({ protocol: 3, highestProtocol: 7, knows: [...KNOWN_FEATURES] }, 'n2'),
+    ).toBeUndefined();
   });
 
   test('is refused with both ranges if they share none', async () => {
@@ -90,12 +99,45 @@ describe('a node of a later release', () => {
   });
 });
 
+describe('a peer that is too old', () => {
+  const knows = KNOWN_FEATURES.filter((name) => name !== 'key-groups');
+  const NODE_REFUSAL = {
+    code: 'INCOMPATIBLE',
+    message: expect.stringMatching(/too old.*; install 0\.11\.0 on every node/),
+  };
+
+  test('is refused with the way to upgrade if it is a node', async () => {
+    expect(await endOf(peerThatSays({ knows }))).toMatchObject(NODE_REFUSAL);
+    expect(checkWelcome({ protocol: 3, knows }, 'n2')).toMatchObject(NODE_REFUSAL);
+  });
+
+  test('is refused with the way to upgrade if it is an SDK', async () => {
+    const sdk = openRaw(client);
+    greet(sdk, { protocol: 3, knows: [] });
+    expect(await endOf(sdk)).toMatchObject({
+      code: 'INCOMPATIBLE',
+      message: expect.stringMatching(/too old.*; upgrade its SDK or kvctl to 0\.11\.0/),
+    });
+  });
+
+  test('is refused by the calls with which administrative commands begin', async () => {
+    const old = await startFakeNode({ knows });
+    const admin = openUnaryClient(old.endpoint, { timeoutMs: 20_000 });
+    onTestFinished(async () => {
+      admin.close();
+      await old.server.close(0);
+    });
+    await expect(admin.describe()).rejects.toMatchObject(NODE_REFUSAL);
+    await expect(admin.status()).rejects.toMatchObject(NODE_REFUSAL);
+  });
+});
+
 test('finalizing shuts out earlier nodes, also on open channels, and no clients', async () => {
-  const open = peerThatSays({ knows: [] });
+  const open = peerThatSays(EARLIER);
   expect(await answerTo(open, PING)).toBe('ok');
   needs.push('finalize');
   expect(await answerTo(open, PING)).toBe('INCOMPATIBLE, none');
-  expect((await endOf(peerThatSays({ knows: [] }))).message).toMatch(/upgrade n2$/);
+  expect((await endOf(peerThatSays(EARLIER))).message).toMatch(/upgrade n2$/);
   expect(await answerTo(peerThatSays({}), PING)).toBe('ok');
   const sdk = openRaw(client);
   greet(sdk);
@@ -111,8 +153,8 @@ test.each(['earlier', 'later'])(
       return channel;
     };
     // The hello of a process that has ended can arrive after that of its upgraded successor.
-    const first = await open(last === 'earlier' ? {} : { knows: [] });
-    const second = await open(last === 'earlier' ? { knows: [] } : {});
+    const first = await open(last === 'earlier' ? {} : EARLIER);
+    const second = await open(last === 'earlier' ? EARLIER : {});
     const [earlier, later] = last === 'earlier' ? [second, first] : [first, second];
     needs.push('finalize');
     expect(await answerTo(later, PING)).toBe('ok');

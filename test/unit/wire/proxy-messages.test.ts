@@ -14,6 +14,7 @@ import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 import { welcomeToWire } from '../../../src/wire/messages/codec.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { PROTOCOL_VERSION } from '../../../src/wire/messages/messages.js';
 import { until, welcomeOf } from '../../support/fake-node.js';
 
@@ -140,7 +141,11 @@ test('the error for a server that speaks only HTTP/1 names that server', async (
 test('the error for a proxy that cuts the channel after 1 MiB names the setting to change', async () => {
   const endpoint = await proxyThat((stream) => {
     stream.respond({ 'content-type': 'application/grpc', server: NGINX });
-    const welcome = new FrameWriter().welcome({ protocol: PROTOCOL_VERSION, nodeId: 'n1' });
+    const welcome = new FrameWriter().welcome({
+      protocol: PROTOCOL_VERSION,
+      nodeId: 'n1',
+      knows: [...KNOWN_FEATURES],
+    });
     for (const piece of welcome.toGrpcChunks()) stream.write(piece);
     let bytes = 0;
     stream.on('data', ({ length }: Buffer) => {

@@ -1,7 +1,8 @@
 import type { Client, ClientDuplexStream, StatusObject } from '@grpc/grpc-js';
 import type { KvError } from '../../../src/core/errors.js';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
-import { PROTOCOL_VERSION, v1 } from '../../../src/wire/messages/messages.js';
+import { buildClientHello } from '../../../src/wire/messages/handshake.js';
+import { v1 } from '../../../src/wire/messages/messages.js';
 import { passThrough, KV_SERVICE, type RawMethod } from '../../../src/wire/messages/services.js';
 import { fromGrpcStatus } from './grpc-status.js';
 import { text, until } from '../../support/fake-node.js';
@@ -33,7 +34,7 @@ export function openRaw(client: Client, method: RawMethod = KV_SERVICE.channel):
   return channel;
 }
 
-export const HELLO: v1.Hello.$Properties = { protocol: PROTOCOL_VERSION };
+export const HELLO: v1.Hello.$Properties = buildClientHello();
 
 export function greet(channel: RawChannel, hello: v1.Hello.$Properties = HELLO): void {
   channel.stream.write(new FrameWriter().hello(hello).finish());

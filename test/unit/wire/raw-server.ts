@@ -1,5 +1,6 @@
 import { Server, ServerCredentials, type ServerDuplexStream } from '@grpc/grpc-js';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { PROTOCOL_VERSION, v1 } from '../../../src/wire/messages/messages.js';
 import { KV_SERVICE, PEER_SERVICE } from '../../../src/wire/messages/services.js';
 
@@ -42,7 +43,11 @@ export async function startRawServer(options: RawServerOptions = {}): Promise<Ra
       frames.push(frame);
       const answer = new FrameWriter();
       if (frame.hello) {
-        answer.welcome({ protocol: options.protocol ?? PROTOCOL_VERSION, nodeId: 'n1' });
+        answer.welcome({
+          protocol: options.protocol ?? PROTOCOL_VERSION,
+          nodeId: 'n1',
+          knows: [...KNOWN_FEATURES],
+        });
       }
       if (options.echo === true)
         for (const call of frame.calls) answer.addResponse({ id: call.id ?? 0 });

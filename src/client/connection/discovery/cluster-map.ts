@@ -126,11 +126,6 @@ export class ClusterMap {
     return list.map((index) => placement?.members[index]?.id ?? '');
   }
 
-  /** Whether all connected nodes support the feature `name`. */
-  allNodesSupport(name: string): boolean {
-    return this.#nodes.every(({ open, link }) => !open || link.welcome?.knows?.includes(name));
-  }
-
   /** Builds the description of the cluster that the SDK shows to applications. */
   describe(
     refused: readonly RefusedEndpoint[],

@@ -20,7 +20,6 @@ import { computePageSize } from './scan.js';
 import type { Entry } from '../../api/types/options.js';
 import { buildEntry, buildKeyOnlyEntry } from '../../api/entry.js';
 import { RetriedPage, type FetchPage } from '../../requests/page-attempts.js';
-import type { NodeState } from '../../connection/nodes/node-state.js';
 import type { Connection } from '../../connection/connection.js';
 
 export interface SnapshotOptions {
@@ -128,9 +127,7 @@ export async function holdSnapshot(
         const valuesAfterMs = valuesAfter();
         const range = { gte, lt, token };
         const page = await send({ step: 'page', snapshotMs, valuesAfterMs }, options, range);
-        if (page.snapshotMs === snapshotMs) return { ...page, valuesAfterMs };
-        // A node that was downgraded in the meantime sends its current data instead.
-        throw new KvError('STALE', 'a node sent a page that does not belong to the snapshot');
+        return { ...page, valuesAfterMs };
       };
       // An empty token requests the first page. In a response, it marks the last page.
       let next = read(NO_BYTES);
@@ -168,30 +165,9 @@ function decodeVerifiedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry
   throw new KvError('RECORD_CORRUPT', 'a record in the snapshot failed its checksum');
 }
 
-function supportsSnapshots({ open, link }: NodeState): boolean {
-  return open && link.welcome?.knows?.includes('backup') === true;
-}
-
-/**
- * Returns a function that sends snapshot calls with retries. All calls go to one node that supports
- * snapshots, for as long as it is healthy.
- */
+/** Returns a function that sends snapshot calls with retries, to one node while it is healthy. */
 function createSender(connection: Connection) {
   const defaultPartition = connection.router.nextPartition(connection.nowMs());
-  // Routing has chosen `best`. Replace it if it runs a release without snapshots.
-  const choose = (best: NodeState): NodeState | undefined => {
-    if (supportsSnapshots(best)) return best;
-    const { nodes } = connection.map;
-    const capable = nodes.filter(supportsSnapshots);
-    const hasDisconnectedNode = nodes.some(({ open }) => !open);
-    // If no node is capable, the lookup gives undefined. The request then waits, because a
-    // disconnected node may support snapshots.
-    if (capable.length > 0 || hasDisconnectedNode)
-      return capable[connection.randomHash() % capable.length];
-    throw new KvError('NOT_SUPPORTED', 'the nodes run a release that does not support backups', {
-      advice: 'Upgrade them. Until then, kvctl export saves the keys.',
-    });
-  };
   return (
     call: Pick<NodeSnapshot, 'step' | 'snapshotMs' | 'valuesAfterMs'> & BackupResult,
     {
@@ -207,15 +183,7 @@ function createSender(connection: Connection) {
     // Only page requests are expected to return promptly. The node holds the other steps open on
     // purpose, so a slow response to them is no sign of failure.
     const isHeld = call.step !== 'page';
-    const retries = {
-      plan,
-      isHeld,
-      range,
-      defaultPartition,
-      signal,
-      choose,
-      onFirstRetry,
-    };
+    const retries = { plan, isHeld, range, defaultPartition, signal, onFirstRetry };
     const attempt: FetchPage<NodePage> = async ({ link, name }, _, attemptSignal) => {
       const response = await link.fetchPage(
         { ...BASE_REQUEST, ...range, ...call, timeoutMs, limit },

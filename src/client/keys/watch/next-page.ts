@@ -24,7 +24,6 @@ import { PageAttempts } from '../../requests/page-attempts.js';
 import type { NodeState } from '../../connection/nodes/node-state.js';
 import type { Connection } from '../../connection/connection.js';
 import {
-  hasWatchGroups,
   POLL_TIMEOUT_MS,
   WATCH_PAGE_SIZE,
   listWatchReplicas,
@@ -164,7 +163,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     if (!('records' in page) || cursor === undefined)
       return this.#onNodeFailed(feeder, 'RECORD_CORRUPT');
     const resolvedMs = response.resolvedMs || part.resolvedMs;
-    const mode = this.#chooseNextMode(feeder, cursor, page.records.length);
+    const mode = this.#chooseNextMode(cursor, page.records.length);
     const pageSize =
       mode === 'grouped'
         ? undefined
@@ -177,14 +176,14 @@ class WatchPage extends PageAttempts<WatchStep> {
     if (request.waitMs === 0) getWatchRegistry(connection).retries.recordSuccess();
   }
 
-  #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
+  #chooseNextMode(cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
     // The initial scan of the existing keys is not finished yet.
     if (cursor.scan !== undefined) return 'starting';
     // A full page makes a part poll alone. The part keeps polling alone until a poll finds no
     // changes.
     const { mode, pageSize = WATCH_PAGE_SIZE } = this.part;
     const isBusy = mode === 'alone' ? recordCount > 0 : recordCount >= pageSize;
-    return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
+    return isBusy ? 'alone' : 'grouped';
   }
 
   #onNodeFailed(node: NodeState, code: string): void {
@@ -237,8 +236,8 @@ class FeederSearch {
   readonly welcome: Welcome;
   /** The replicas by node id, each with the part's partitions that it stores. */
   readonly #replicas = new Map<string, WatchReplica>();
-  /** The nodes whose last response was STALE or NOT_SUPPORTED, with that code. */
-  readonly #refusals = new Map<string, string>();
+  /** The nodes whose last response was STALE. */
+  readonly #refusals = new Set<string>();
   /** When to stop waiting for a node that could resume the watch. Set by the first refusal. */
   #resetAtMs = Infinity;
   /** Since when no node has been connected because they reject this client. */
@@ -292,8 +291,8 @@ class FeederSearch {
   }
 
   /**
-   * Returns the best connected replica. Among equals, it chooses at random. If the nodes support
-   * watch groups, all watches of a connection make the same choice, so that they can share a poll.
+   * Returns the best connected replica. Among equals, it chooses at random. All watches of
+   * a connection make the same choice, so that they can share a poll.
    */
   chooseFeeder(): NodeState | undefined {
     const nowMs = this.connection.nowMs();
@@ -308,9 +307,7 @@ class FeederSearch {
           Number(node.health.isLaggingOrFailing(nowMs) || node.quarantined) +
           Number(!this.#hasPosition(node.name)),
         partitionCount: countPartitions(this.#partitionsOf(node)),
-        tieBreaker: hasWatchGroups(node)
-          ? getWatchRegistry(this.connection).getFeederState(node).rank
-          : this.connection.randomHash(),
+        tieBreaker: getWatchRegistry(this.connection).getFeederState(node).rank,
       }))
       .sort(
         (a, b) =>
@@ -323,33 +320,18 @@ class FeederSearch {
     return ranked[0]?.node;
   }
 
-  /**
-   * Records a node's failure, and returns whether the watch must reset. Throws if no node supports
-   * watches.
-   */
+  /** Records a node's failure, and returns whether the watch must reset. */
   recordFailure({ name }: NodeState, code: string): boolean {
     this.#failures.set(name, Math.max(0, ...this.#failures.values()) + 1);
     this.#refusals.delete(name);
-    if (code !== 'STALE' && code !== 'NOT_SUPPORTED') return false;
-    this.#refusals.set(name, code);
+    if (code !== 'STALE') return false;
+    this.#refusals.add(name);
     const nowMs = this.connection.nowMs();
     this.#resetAtMs = Math.min(this.#resetAtMs, nowMs + RESET_DELAY_MS);
-    const hasDelayElapsed = nowMs >= this.#resetAtMs;
-    const replicas = [...this.#replicas.keys()];
-    const hasBegun = this.part.cursor.positions.size > 0;
-    if (code === 'STALE') {
-      // A watch that has not begun has nothing to reset.
-      if (!hasBegun) return false;
-      const canStillResume = (id: string) => !this.#refusals.has(id) && this.#hasPosition(id);
-      return hasDelayElapsed || !replicas.some(canStillResume);
-    }
-    // NOT_SUPPORTED is final if all replicas report it. After the delay, a watch that has not
-    // started counts only the nodes that it has tried.
-    const counted = hasDelayElapsed && !hasBegun ? [...this.#failures.keys()] : replicas;
-    if (counted.some((id) => this.#refusals.get(id) !== code)) return false;
-    throw new KvError(code, `The release on ${counted.join(', ')} does not support watches.`, {
-      advice: 'Upgrade the nodes.',
-    });
+    // A watch that has not begun has nothing to reset.
+    if (this.part.cursor.positions.size === 0) return false;
+    const canStillResume = (id: string) => !this.#refusals.has(id) && this.#hasPosition(id);
+    return nowMs >= this.#resetAtMs || ![...this.#replicas.keys()].some(canStillResume);
   }
 
   #hasPosition(nodeId: string): boolean {

@@ -45,8 +45,7 @@ export interface WatchPart {
    * - `starting`: it is scanning the existing keys or looking for a feeder. Its calls do not wait
    *   for changes.
    * - `grouped`: it shares a poll with other watches, in a watch group.
-   * - `alone`: it polls by itself, because it has many changes or its feeder does not support watch
-   *   groups.
+   * - `alone`: it polls by itself, because it has many changes.
    */
   readonly mode: 'starting' | 'grouped' | 'alone';
   /** The part's partitions, and its position in each replica's change buffer. */
@@ -77,11 +76,6 @@ export type WatchStep =
     >)
   /** No node can resume from the part's cursor, so the watch must reset. */
   | { readonly kind: 'forgotten' };
-
-/** Returns whether the node announced in its handshake that it supports shared polls. */
-export function hasWatchGroups({ link }: NodeState): boolean {
-  return link.welcome?.knows?.includes('watch-groups') === true;
-}
 
 export interface WatchReplica {
   readonly id: string;

@@ -163,12 +163,10 @@ class LeaseAcquirer {
   }
 
   async #retryUntilAcquired(): Promise<Lease> {
-    const { key, maxStreakMs } = this.config;
+    const { key, pausesAfterRelease } = this.config;
     const { connection } = this;
     const fairness = getLeaseFairness(connection);
-    // If this connection has kept reacquiring the lease for `maxStreakMs`, pause, so that other
-    // clients get a chance.
-    await this.#pause(fairness.reacquireDelayMs(key, maxStreakMs, this.#startMs));
+    await this.#pause(pausesAfterRelease ? fairness.reacquireDelayMs(key, this.#startMs) : 0);
     // Queue before the first try if it could overtake other waiters: this caller had to wait for
     // its permit, or this connection has just released the lease and others may want it.
     const hasWaitedForPermit = this.#queuePlace !== undefined;

@@ -23,8 +23,6 @@ export interface LeaseAcquisition extends SendTime {
 }
 
 interface RecentRelease {
-  /** When the current streak began: see {@link LeaseFairness}. */
-  readonly heldSinceMs: number;
   readonly releasedAtMs: number;
   /** When the lease last appeared to be uncontended, or -Infinity if others were waiting. */
   readonly uncontendedAtMs: number;
@@ -37,16 +35,13 @@ interface RecentRelease {
  * the lease immediately. Two rules prevent that:
  *
  * - `mustQueue` sends the connection to the back of the node's queue of waiters.
- * - SDKs of earlier releases poll instead of queuing. For their sake, `reacquireDelayMs` leaves the
- *   lease free for one poll interval after a long *streak*: a series of holds by this connection,
- *   with gaps too short for a polling waiter to notice.
+ * - After a leader resigns, `reacquireDelayMs` leaves the lease free for one poll interval.
  */
 class LeaseFairness {
   /** The recent releases by key, oldest first. */
   readonly #releases = new Map<string, RecentRelease>();
 
   recordRelease(key: string, { sentAtMs, turn }: LeaseAcquisition, nowMs: number): void {
-    // Contention ends the streak.
     const isContended = turn !== undefined && (turn.hasWaited || turn.hasOtherWaiters);
     const last = isContended ? undefined : this.#findRecentRelease(key, sentAtMs);
     // Forget old releases. Deleting `key` first moves its new entry to the end of the map.
@@ -59,21 +54,15 @@ class LeaseFairness {
     // the time from the previous release is kept.
     const uncontendedAtMs = turn === undefined ? (last?.uncontendedAtMs ?? sentAtMs) : sentAtMs;
     this.#releases.set(key, {
-      heldSinceMs: last?.heldSinceMs ?? sentAtMs,
       releasedAtMs: nowMs,
       uncontendedAtMs: isContended ? -Infinity : uncontendedAtMs,
     });
   }
 
-  /**
-   * Returns how long to wait before acquiring the lease again. `maxStreakMs` is how long one
-   * connection may keep reacquiring it without such a pause.
-   */
-  reacquireDelayMs(key: string, maxStreakMs: number, nowMs: number): number {
+  /** Returns how much of one poll interval is left since this connection released the lease. */
+  reacquireDelayMs(key: string, nowMs: number): number {
     const last = this.#findRecentRelease(key, nowMs);
-    if (last === undefined) return 0;
-    const isStreakTooLong = nowMs - last.heldSinceMs >= maxStreakMs;
-    return isStreakTooLong ? last.releasedAtMs + LEASE_POLL_MS - nowMs : 0;
+    return last === undefined ? 0 : last.releasedAtMs + LEASE_POLL_MS - nowMs;
   }
 
   /**

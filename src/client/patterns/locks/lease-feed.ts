@@ -10,7 +10,7 @@ const TRUST_DURATION_MS = 5_000;
 /**
  * Watches the key of a lock or election (a lease), for its holder or for an observer. Events are
  * only a cue to check the key: a linearizable request decides who holds the lease. If the watch
- * fails, as it does on nodes of earlier releases, callers therefore fall back to polling.
+ * fails, callers therefore fall back to polling.
  */
 export class LeaseFeed {
   readonly #changes: AsyncIterator<Change<LeaseRecord>>;

@@ -13,7 +13,7 @@ import { LEASE_POLL_MS } from './lease-fairness.js';
  *
  * A lease has expired when its record has not changed for a full `ttlMs`. Wall clocks differ
  * between machines, so none is used. On the first read, the replicas report how long the record has
- * been unchanged. Nodes of earlier releases do not, and the time then counts from that read.
+ * been unchanged. If they do not know, the time counts from that read.
  *
  * The holder always gives up its lease before an observer sees it expire. The holder starts
  * counting before it sends the record, and relies on only 90% of the TTL. This is safe as long as

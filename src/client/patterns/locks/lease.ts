@@ -29,11 +29,8 @@ export interface LeaseConfig {
    * The minimum timeout of a request to acquire the lease. It applies even if `waitMs` has elapsed.
    */
   readonly minRequestMs?: number;
-  /**
-   * How long this connection may keep reacquiring the lease before it pauses to give others a
-   * chance.
-   */
-  readonly maxStreakMs: number;
+  /** Whether to pause before reacquiring it, so that a leader that resigns does not win again. */
+  readonly pausesAfterRelease: boolean;
   readonly signal: AbortSignal | undefined;
   /** How the holder describes itself to others, such as a leader's value. */
   readonly value: string | undefined;

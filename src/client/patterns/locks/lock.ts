@@ -38,14 +38,6 @@ const DEFAULT_TTL_MS = 10_000;
 export const MIN_LEASE_MS = 100;
 export const MAX_LEASE_MS = 86_400_000;
 const MAX_WAIT_MS = Number.MAX_SAFE_INTEGER;
-/**
- * How long one connection may keep reacquiring a lease before it pauses to give others a chance. A
- * leader that resigns must not win again while others are campaigning, so it always pauses. Locks
- * are often acquired in quick succession, and a pause each time would be slow. A lock therefore
- * pauses only every 2 seconds, which costs about 10% of its time.
- */
-const MAX_STREAK_MS = { election: 0, lock: 2_000 } as const;
-
 /** The locks and elections of one Kv. */
 export class Leases {
   readonly #kv: Kv<LeaseRecord>;
@@ -157,7 +149,7 @@ function buildLeaseConfig(
     key: `${kind}/${name}`,
     ttlMs: checkInteger('ttlMs', ttlMs, MIN_LEASE_MS, MAX_LEASE_MS),
     waitMs: waitMs === Infinity ? waitMs : checkInteger('waitMs', waitMs, 0, MAX_WAIT_MS),
-    maxStreakMs: MAX_STREAK_MS[kind],
+    pausesAfterRelease: kind === 'election',
     signal: signal === undefined ? undefined : checkSignal(signal),
     value: as,
   };

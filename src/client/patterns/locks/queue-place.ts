@@ -28,7 +28,7 @@ export class QueuePlace {
 
   /**
    * Waits for a turn. Returns undefined after `maxWaitMs` or if `signal` fires, and 'no queue' if
-   * no replica can provide a queue. Nodes of earlier releases have none.
+   * no replica can provide a queue.
    */
   async waitForTurn(
     maxWaitMs: number,

@@ -7,7 +7,6 @@
 // events keep arriving, the watch is *trusted*, and no periodic full scans are needed. A `reset`
 // event says that the watch may have missed changes.
 
-import { KvError } from '../../../core/errors.js';
 import { FIRST_KEY, jobKeyToText, type QueueKeys } from './job-record.js';
 import {
   claimOf,
@@ -31,11 +30,6 @@ const BACKLOG_PAUSE_MS = 100;
  * have succeeded.
  */
 const WINS_BEFORE_PAUSING = 8;
-/**
- * How long to wait before trying again if the nodes do not support watches. They may have been
- * upgraded by then.
- */
-const UNSUPPORTED_RETRY_MS = 60_000;
 /**
  * A healthy watch sends `resolved` about once a second. After this long without one, periodic
  * full scans resume.
@@ -169,9 +163,7 @@ export class JobWatch<T> {
     } catch (error) {
       this.#stopTrusting();
       onChange();
-      // If the nodes do not support watches, periodic full scans find all jobs.
-      if (!(error instanceof KvError && error.code === 'NOT_SUPPORTED')) throw error;
-      await connection.pause(UNSUPPORTED_RETRY_MS, signal);
+      throw error;
     }
   }
 

@@ -1,5 +1,4 @@
 import { NO_BYTES } from '../../../core/bytes.js';
-import { KvError } from '../../../core/errors.js';
 import { compareVersions, higherVersion, ZERO_VERSION } from '../../../core/records/version.js';
 import { keyAfter } from '../../../core/scans/key-range.js';
 import type { TransactionItem } from '../../../core/transactions/transaction.js';
@@ -119,19 +118,8 @@ export function createJobQueue<T>(
       // means no condition.
       { key: viewOf(jobs).storedKey(key), expect: NO_BYTES, write },
     ];
-    try {
-      const { kind } = await commit(deletions, insert);
-      return kind === 'committed' ? (customId ?? insert.key) : undefined;
-    } catch (error) {
-      const lacksTransactions = error instanceof KvError && error.code === 'NOT_SUPPORTED';
-      if (!lacksTransactions || customId !== undefined) throw error;
-    }
-    // The cluster does not support transactions yet. A job without an id can do with two writes.
-    const { id: newId } = await add(insert);
-    await dead.delete(key).catch((error: unknown) => {
-      throw toPartialFailure(error, `The job was added as ${newId}. Remove the dead letter.`);
-    });
-    return newId;
+    const { kind } = await commit(deletions, insert);
+    return kind === 'committed' ? (customId ?? insert.key) : undefined;
   };
   // Deletes a job or dead letter, and everything that belongs to it. `key` is `findKey(id)`.
   const remove = async (id: string, key: string): Promise<void> => {

@@ -36,8 +36,8 @@ const HALF_MAX_SAFE_INTEGER = 2 ** 52;
  * Calls that do not fit in the request stay queued for the next group.
  *
  * Returns true if the group is dealt with: each call is either done or left queued. Returns false
- * if the caller must fall back to compare-and-set: the calls are not all additions, a node lacks
- * the feature, or the key does not hold a counter that can accept them.
+ * if the caller must fall back to compare-and-set: the calls are not all additions, or the key
+ * does not hold a counter that can accept them.
  */
 export async function tryAddOnNode<T extends { readonly addition: Addition | undefined }>(
   group: CallGroup<T, AppliedVersions>,
@@ -48,8 +48,7 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
   const additions = queuedCalls.flatMap(({ task }) => task.addition ?? []);
   if (additions.length < queuedCalls.length) return false;
   const { length, total, ttlMs } = combineAdditions(additions);
-  const feature = ttlMs === undefined ? 'add' : 'add-with-ttl';
-  if (length === 0 || !retry.connection.map.allNodesSupport(feature)) return false;
+  if (length === 0) return false;
   const calls = queuedCalls.slice(0, length);
   const added = await group.writeUnlessAbandoned<{ readonly sum: number | undefined }>(
     calls,

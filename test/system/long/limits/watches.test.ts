@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
 import { connect, type Kv } from '../../../../src/index.js';
 import { openUnaryClient } from '../../../../src/wire/client/unary-client.js';
-import { builtCheckout, kvctlOf } from '../../../released/checkout.js';
+import { builtLatest, kvctlOf } from '../../../released/checkout.js';
 import { loadModule } from '../../../released/releases.js';
 import { eventually } from '../../../support/eventually.js';
 import { ROOT } from '../../../support/paths.js';
@@ -10,8 +10,6 @@ import { type NodeProcess, ProcessCluster } from '../../../support/process-clust
 
 const MAX_WATCHES = 8_192;
 const WITHIN_MS = 120_000;
-/** Release 0.5.0, the last one without watch groups. */
-const EARLIER_COMMIT = 'c7abb74c';
 
 /** One watch for each user, and the last value and token that it has delivered. */
 class UserWatches {
@@ -132,7 +130,7 @@ test('a connection can have 8,192 watches, which survive a kill and a restart wi
 test.each(['this', 'the earlier'])(
   'on nodes of %s release, the SDKs of both releases resume a watch from the tokens of the other',
   async (release) => {
-    const checkout = builtCheckout(EARLIER_COMMIT);
+    const checkout = builtLatest();
     const sdk = await loadModule<{ connect: typeof connect }>(checkout, 'src/index.js');
     await using cluster = await ProcessCluster.start(
       3,
