@@ -47,6 +47,8 @@ export class KeyvQuorate {
   #namespace: string | undefined;
   /** How many Keyv instances use this adapter. Each calls `on` once. */
   #userCount = 0;
+  /** Whether instances of keyv 4 or 5 with different namespaces use this adapter. */
+  #isShared = false;
   readonly #root: Kv<Uint8Array>;
   #views: NamespaceViews | undefined;
   #isKeyv6 = false;
@@ -69,11 +71,7 @@ export class KeyvQuorate {
   }
 
   set namespace(namespace: string | undefined) {
-    // Keyv 4 and 5 do not pass their namespace to `clear`, which would delete the other's keys.
-    if (!this.#isKeyv6 && this.#userCount > 1 && namespace !== this.#namespace) {
-      const problem = `the adapter already serves a Keyv with the namespace ${JSON.stringify(this.#namespace)}`;
-      throw invalidArgument('store', `${problem}. Create a new KeyvQuorate for each Keyv`);
-    }
+    this.#isShared ||= !this.#isKeyv6 && this.#userCount > 1 && namespace !== this.#namespace;
     this.#namespace = namespace;
   }
 
@@ -133,6 +131,11 @@ export class KeyvQuorate {
   }
 
   async clear(): Promise<void> {
+    // Keyv 4 and 5 do not say which instance is calling.
+    if (this.#isShared) {
+      const problem = 'serves several namespaces, and clear would delete the keys of all';
+      throw invalidArgument('store', `${problem}. Create a new KeyvQuorate for each Keyv`);
+    }
     await this.#namespaceViews().order.clear();
   }
 

@@ -134,13 +134,14 @@ test('keyv: deletes of one key do not wait for each other', async () => {
   expect(await Promise.all([adapter.delete('k'), adapter.delete('k')])).toEqual([true, true]);
 });
 
-test('keyv 5: an adapter refuses a second namespace, whose clear would empty the first', async () => {
-  const store = new KeyvQuorate(shared.kv, { prefix: 'one/' });
-  const first = new Keyv({ store });
+test('keyv 5: clear is refused if it would also empty another namespace', async () => {
+  const options = { store: new KeyvQuorate(shared.kv, { prefix: 'one/' }), throwOnErrors: true };
+  const first = new Keyv(options);
   first.namespace = 'a';
+  await new Keyv({ ...options, namespace: 'a' }).clear();
+  const second = new Keyv({ ...options, namespace: 'b' });
   await first.set('k', 1);
-  expect(await new Keyv({ store, namespace: 'a' }).get('k')).toBe(1);
-  expect(() => new Keyv({ store, namespace: 'b' })).toThrow('a new KeyvQuorate for each Keyv');
+  await expect(second.clear()).rejects.toThrow('a new KeyvQuorate for each Keyv');
   expect(await first.get('k')).toBe(1);
 });
 
