@@ -1,186 +1,159 @@
-// Locates the header row of a CSV file for `kvctl import`, and detects the file's separator.
+// Finds the header and the separator of a CSV file for `kvctl import`.
 
-import { UnreadableInputError } from './unreadable-input-error.js';
+import { parse, type Options } from 'csv-parse/sync';
+import { usageError } from '../output/failure.js';
 import { printable } from '../output/byte-text.js';
-import { CsvCells } from './csv-cells.js';
-
-export interface CsvHeader {
-  readonly separator: string;
-  /** Whether to trim cells. True if the header has white space around its names. */
-  readonly isPadded: boolean;
-  readonly columns: readonly string[];
-  /**
-   * Required fields that match a column only if case and surrounding white space are ignored, each
-   * with the index of that column. For the field `id` and the header `Name,ID`, it is `[['id',
-   * 1]]`.
-   */
-  readonly aliases: readonly (readonly [field: string, column: number])[];
-}
+import { tryOrUndefined } from '../process/system.js';
+import { normalizeName } from './input-record.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
 
 export interface CsvOptions {
   /** Fields that the header must have. */
   readonly fields: readonly string[];
-  /** By default, the first of {@link SEPARATORS} that yields a header with all required fields. */
-  readonly separator: string | undefined;
+  /** By default, the first of {@link SEPARATORS} that yields a header with all those fields. */
+  readonly separator?: string | undefined;
   /** The names of the columns, if the file has no header. */
   readonly columns?: readonly string[] | undefined;
   /** Whether a row may omit its last cells, which are then empty. */
   readonly padRows?: boolean | undefined;
-  /** Prints a message that tells the user which parts of the file are ignored. */
-  readonly note: (text: string) => void;
 }
 
-export const SEPARATORS: readonly string[] = [',', ';', '\t', '|'];
-/** The search fails if it has found no header after this many lines. */
-const MAX_LINES_BEFORE_HEADER = 100;
-/** The maximum number of line breaks inside the quoted cells of a header. */
-const MAX_HEADER_LINE_BREAKS = 10;
+export interface CsvHeader {
+  /** The number of lines above the header, or above the first row if there is no header. */
+  readonly linesAbove: number;
+  readonly separator: string;
+  /** Whether to trim cells. True if the header has white space around its names. */
+  readonly isPadded: boolean;
+  readonly columns: readonly string[];
+  readonly notes: readonly (string | false)[];
+}
+
+/** `relax_quotes` keeps a quote inside a cell, as in `5" pipe`. */
+export const DIALECT: Options = { record_delimiter: ['\r\n', '\n', '\r'], relax_quotes: true };
+export const MAX_LINES_ABOVE = 100;
+const SEPARATORS = [',', ';', '\t', '|'];
 
 /**
- * Finds the header, which is the first row that contains all required fields. Earlier lines, such
- * as titles, are skipped.
+ * Returns false if text follows the closing quote of a cell. That quote may have been meant to open
+ * a cell many rows later. The parser keeps the quotes of such a cell, so that it begins with a quote
+ * which `text` does not escape. If only blanks follow, the cell is corrected.
  */
-export class CsvHeaderSearch {
-  #separators: readonly string[];
-  /** Whether a non-blank line was skipped. If so, the user is notified. */
-  #hasSkippedText = false;
-  /** The line with the most cells. If no header is found, the error shows it. */
-  #widestRow: { readonly line: number; readonly cells: readonly string[] } | undefined;
-  /** The text so far of a row whose quoted cell continues on the next line. */
-  #pendingText = '';
-  #pendingLineBreaks = 0;
-
-  constructor(private readonly options: CsvOptions) {
-    this.#separators = options.separator === undefined ? SEPARATORS : [options.separator];
-  }
-
-  /**
-   * Examines the next line of the file. Returns:
-   *
-   * - the header, if it ends on this line.
-   * - `open` if a quoted cell continues on the next line.
-   * - `fault` if a quoted cell has spanned too many lines.
-   * - undefined if the line is not the header.
-   */
-  parseLine(
-    lineNumber: number,
-    text: string,
-    lineBreak: string,
-  ): CsvHeader | 'open' | 'fault' | undefined {
-    const declaredSeparator = parseDeclaredSeparator(lineNumber, text);
-    if (declaredSeparator !== undefined) {
-      if (this.options.separator === undefined) this.#separators = [declaredSeparator];
-      return undefined;
-    }
-    const rowText = this.#pendingText + text;
-    // Try each separator. Cells are trimmed, and the whole row is parsed again from its start.
-    let hasOpenQuote = false;
-    for (const separator of this.#separators) {
-      const row = new CsvCells(separator, /* isPadded */ true);
-      const state = row.add(rowText, /* lineBreak */ '');
-      if (state === 'open') hasOpenQuote = true;
-      if (state !== 'ended') continue;
-      const header = this.#tryBuildHeader(lineNumber, rowText, row, separator);
-      if (header !== undefined) return header;
-    }
-    if (hasOpenQuote) {
-      this.#pendingText = rowText + lineBreak;
-      this.#pendingLineBreaks++;
-      return this.#pendingLineBreaks > MAX_HEADER_LINE_BREAKS ? 'fault' : 'open';
-    }
-    this.discardPending();
-    if (text.trim() !== '') this.#hasSkippedText = true;
-    if (lineNumber > MAX_LINES_BEFORE_HEADER) this.#throwHeaderNotFound();
-    return undefined;
-  }
-
-  /** Discards the lines of an incomplete row. */
-  discardPending(): void {
-    this.#pendingText = '';
-    this.#pendingLineBreaks = 0;
-  }
-
-  /** Call this if the input ends without a header. Throws unless all its lines were blank. */
-  end(): void {
-    if (this.#widestRow !== undefined) this.#throwHeaderNotFound();
-  }
-
-  /**
-   * Returns the header that `row` defines, or undefined if it lacks a required field. Throws if its
-   * column names are ambiguous.
-   */
-  #tryBuildHeader(
-    line: number,
-    text: string,
-    row: CsvCells,
-    separator: string,
-  ): CsvHeader | undefined {
-    const columns = row.cells;
-    // Spreadsheets may add separators at the end of a line. Drop the empty column after each of
-    // them.
-    for (
-      let remainingText = text.replace(/ +$/, '');
-      remainingText.endsWith(separator);
-      remainingText = remainingText.slice(0, -1)
-    ) {
-      columns.pop();
-    }
-    if (columns.every((name) => name === '')) return undefined;
-    if (this.#widestRow === undefined || this.#widestRow.cells.length < columns.length) {
-      this.#widestRow = { line, cells: columns };
-    }
-    const aliases: [string, number][] = [];
-    for (const field of this.options.fields) {
-      if (columns.includes(field)) continue;
-      const matches = columns.flatMap((name, index) =>
-        normalizeName(name) === normalizeName(field) ? [index] : [],
-      );
-      if (matches.length === 0) return undefined;
-      if (matches.length > 1)
-        throw columnError(line, `more than one column matches "${field}"`, columns);
-      aliases.push([field, matches[0] as number]);
-    }
-    const duplicate = columns.find((name, index) => columns.indexOf(name) !== index);
-    if (duplicate !== undefined) {
-      throw new UnreadableInputError(
-        `line ${line}: the header names "${printable(duplicate)}" twice`,
-      );
-    }
-    const { note } = this.options;
-    if (this.#hasSkippedText) note(`The header is line ${line}. The lines above it are ignored.`);
-    if (row.hadPadding)
-      note('Spaces around cells are trimmed, because the header has spaces around its names.');
-    return { separator, isPadded: row.hadPadding, columns, aliases };
-  }
-
-  #throwHeaderNotFound(): never {
-    const { line, cells } = this.#widestRow ?? { line: 1, cells: [] };
-    const missing = this.options.fields.find(
-      (field) => !cells.some((name) => normalizeName(name) === normalizeName(field)),
-    );
-    throw columnError(line, `no column "${missing}"`, cells);
-  }
+export function checkClosingQuotes(cells: string[], text: string): boolean {
+  const isQuotedInText = (cell: string) => text.includes(`"${cell.replaceAll('"', '""')}"`);
+  return cells.every((cell, index) => {
+    if (!cell.startsWith('"') || isQuotedInText(cell)) return true;
+    const inside = /^"(.*)"[ \t]+$/s.exec(cell)?.[1];
+    return inside !== undefined && isQuotedInText((cells[index] = inside));
+  });
 }
 
-/** Excel reads the separator from a first line like "sep=;". */
-export function parseDeclaredSeparator(lineNumber: number, text: string): string | undefined {
-  return lineNumber === 1 ? /^sep=([,;\t|])[,;\t|]*$/i.exec(text)?.[1] : undefined;
+/** Parses the first row of `text`. It has no cells if a quote is not closed properly. */
+function parseRow(text: string, delimiter: string, trim: boolean) {
+  const rows = tryOrUndefined(() => parse(text, { ...DIALECT, delimiter, trim, to: 1, raw: true }));
+  const [{ record = [], raw = '' } = {}] = (rows ?? []) as { record?: string[]; raw?: string }[];
+  return { cells: checkClosingQuotes(record, text) ? record : [], raw, isOpen: rows === undefined };
 }
 
-function columnError(
-  line: number,
-  problem: string,
+/** Parses `--columns`. The text is a CSV row, so a name in double quotes may contain a comma. */
+export function parseColumns(text: string): readonly string[] {
+  const { cells } = parseRow(text, ',', /* trim */ true);
+  if (cells.length > 0 && !cells.includes('') && new Set(cells).size === cells.length) return cells;
+  throw usageError('--columns must be different names, separated by commas');
+}
+
+/**
+ * Returns the header, which is the first row of `lines` that has all required fields. Otherwise it
+ * returns the error to throw if no more lines come, or undefined if all are blank.
+ */
+export function findHeader(
+  lines: readonly string[],
+  options: CsvOptions,
+): CsvHeader | UnreadableInputError | undefined {
+  // Excel reads the separator from a first line like "sep=;".
+  const declared = /^sep=([,;\t|])[,;\t|]*\s*$/i.exec(lines[0] ?? '')?.[1];
+  const given = options.separator ?? declared;
+  const separators = given === undefined ? SEPARATORS : [given];
+  const first = lines.findIndex((line, at) => /[^\s,;|]/.test(line) && !(declared && at === 0));
+  if (first === -1) return undefined;
+  if (options.columns !== undefined)
+    return matchColumns(lines.slice(first).join(''), first, separators, options.columns, options);
+  let widest = { line: first + 1, columns: [] as string[] };
+  for (let at = first; at < lines.length && at <= MAX_LINES_ABOVE; at++) {
+    const text = lines.slice(at, at + MAX_LINES_ABOVE).join('');
+    for (const separator of separators) {
+      const { cells: columns, raw } = parseRow(text, separator, /* trim */ true);
+      const isPadded = parseRow(raw, separator, /* trim */ false).cells.join() !== columns.join();
+      // Spreadsheets may add separators at the end of a line. They begin no columns.
+      const end = raw.replace(/ *[\r\n]*$/, '');
+      for (let index = end.length - 1; end[index] === separator; index--) columns.pop();
+      if (columns.length > widest.columns.length) widest = { line: at + 1, columns };
+      const matches = options.fields.map((field) => findColumns(columns, field));
+      if (columns.length === 0 || matches.some(({ length }) => length === 0)) continue;
+      const twice = columns.find((name, index) => columns.indexOf(name) !== index);
+      const unclear = options.fields[matches.findIndex(({ length }) => length > 1)];
+      if (twice !== undefined) throw columnError(at + 1, `it names "${twice}" twice`, columns);
+      if (unclear !== undefined)
+        throw columnError(at + 1, `more than one column matches "${unclear}"`, columns);
+      const notes = [
+        at > first && `The header is line ${at + 1}. The lines above it are ignored.`,
+        isPadded &&
+          'Spaces around cells are trimmed, because the header has spaces around its names.',
+      ];
+      return { linesAbove: at, separator, isPadded, columns, notes };
+    }
+  }
+  const missing = options.fields.find((field) => findColumns(widest.columns, field).length === 0);
+  return columnError(widest.line, `no column "${missing}"`, widest.columns);
+}
+
+/** Returns the columns with this name, or else those that differ only in case and spaces. */
+export function findColumns(columns: readonly string[], field: string): string[] {
+  if (columns.includes(field)) return [field];
+  return columns.filter((name) => normalizeName(name) === normalizeName(field));
+}
+
+/** Builds the header for `--columns`, if only one separator fits the first row of `text`. */
+function matchColumns(
+  text: string,
+  linesAbove: number,
+  separators: readonly string[],
   columns: readonly string[],
-): UnreadableInputError {
+  { padRows }: CsvOptions,
+): CsvHeader | UnreadableInputError {
+  const line = `line ${linesAbove + 1}`;
+  const splits = separators.map((separator) => {
+    const { cells, isOpen } = parseRow(text, separator, /* trim */ false);
+    while (cells.length > columns.length && cells.at(-1) === '') cells.pop();
+    return { separator, cells, isOpen };
+  });
+  const split = splits.filter(({ cells }) => cells.length > 1);
+  const possible = split.filter(({ cells }) => cells.length <= columns.length);
+  // With --pad-rows, a separator that yields too few cells could be the right one too.
+  const fitting = possible.filter(({ cells }) => cells.length === columns.length);
+  const isClear = (padRows ? possible : fitting).length === 1 && !splits.some((one) => one.isOpen);
+  const hasNoChoice = separators.length === 1 || (split.length === 0 && columns.length === 1);
+  const chosen = hasNoChoice ? splits[0] : isClear ? fitting[0] : undefined;
+  if (chosen === undefined)
+    return new UnreadableInputError(
+      `${line}: ${fitting.length === 0 ? 'no' : 'more than one'} separator yields the cells that --columns names`,
+      'Check that --columns names every column, and specify --separator.',
+    );
+  const { separator, cells } = chosen;
+  if (columns.every((name, index) => normalizeName(name) === normalizeName(cells[index] ?? '')))
+    throw new UnreadableInputError(`${line} is a header, as in --columns`, 'Leave out --columns.');
+  const hasSpaces = parseRow(text, separator, true).cells.some(
+    (cell, at) => cell !== (cells[at] ?? ''),
+  );
+  const notes = [hasSpaces && `warning: ${line} has spaces around its cells. They are stored too.`];
+  return { linesAbove, separator, isPadded: false, columns, notes };
+}
+
+function columnError(line: number, problem: string, columns: readonly string[]) {
   // Keep the message short: at most 30 names, of 60 characters each.
-  const shown = columns.slice(0, 30).map((name) => printable(name).slice(0, 60));
+  const shown = columns.slice(0, 30).map((name) => name.slice(0, 60));
   const more = columns.length > shown.length ? ', …' : '';
   return new UnreadableInputError(
-    `line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`,
+    printable(`line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`),
     'Check the field names in --key and the other options. If the columns above are not split correctly, specify --separator. If the file has no header, name its columns, as in --columns id,name.',
   );
-}
-
-export function normalizeName(name: string): string {
-  return name.trim().toLowerCase().normalize('NFC');
 }

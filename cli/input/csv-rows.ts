@@ -1,135 +1,120 @@
-import { buildGivenHeader } from './csv-columns.js';
+// Reads the rows of a CSV file for `kvctl import`, as objects that map column names to strings.
+
+import { CsvError, Parser } from 'csv-parse';
+import { formatItems } from '../output/format.js';
 import {
-  CsvHeaderSearch,
-  parseDeclaredSeparator,
-  type CsvHeader,
-  type CsvOptions,
+  checkClosingQuotes,
+  DIALECT,
+  findColumns,
+  findHeader,
+  MAX_LINES_ABOVE,
 } from './csv-header.js';
-import { CsvCells } from './csv-cells.js';
-import type { TextLine } from './line-splitter.js';
-import type { LineRecordParser, LineParseResult } from './record-assembler.js';
+import type { CsvHeader, CsvOptions } from './csv-header.js';
+import type { InputRecord, RecordBatches } from './input-record.js';
+import { countLineBreaks, prepend, readAhead } from './text-encoding.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
 
-/**
- * Parses the lines of a CSV file for `kvctl import`. It finds the header first, and then turns each
- * row into an object that maps column names to strings. Blank rows are skipped, unless their cells
- * are quoted.
- */
-export class CsvRows implements LineRecordParser {
-  readonly #headerSearch: CsvHeaderSearch;
-  #header: CsvHeader | undefined;
-  /** A row that continues on the next line. */
-  #pendingRow: CsvCells | undefined;
-  /** The separator from the options or a line like "sep=;", for a file without a header. */
-  #separator: string | undefined;
-  /** Whether a quoted cell had no proper end. Any later line may then be a part of that cell. */
-  #hasBrokenQuote = false;
+/** Bounds memory use. Escaped quotes can double the size of the largest value that a node stores. */
+const MAX_ROW_BYTES = 4.5 * 1024 * 1024;
 
-  constructor(private readonly options: CsvOptions) {
-    this.#separator = options.separator;
-    this.#headerSearch = new CsvHeaderSearch(options);
-  }
-
-  /**
-   * Parses the next line of the file. Returns one of:
-   *
-   * - `{ value, json }`: the record that ends on this line.
-   * - `'nothing'`: the line is blank, is the header, or is above the header.
-   * - `'open'`: a quoted cell continues on the next line.
-   * - `{ problem }`: the row has the wrong number of cells. All its lines are rejected.
-   * - `{ fault }`: a quote is not closed properly. Only the row's first line is rejected. The later
-   *   lines may be rows of their own, so the caller parses them again.
-   */
-  parseLine({ number, text, lineBreak }: TextLine): LineParseResult {
-    const { columns } = this.options;
-    // With `--columns`, the file has no header. Its first row reveals the separator, and is then
-    // parsed as data below.
-    if (this.#header === undefined && columns !== undefined) {
-      const declaredSeparator = parseDeclaredSeparator(number, text);
-      this.#separator ??= declaredSeparator;
-      if (declaredSeparator !== undefined || BLANK_ROW.test(text)) return 'nothing';
-      const options = { ...this.options, separator: this.#separator };
-      this.#header = buildGivenHeader(columns, options, number, text);
-    }
-    if (this.#header === undefined) {
-      const found = this.#headerSearch.parseLine(number, text, lineBreak);
-      if (found === 'open') return 'open';
-      if (found === 'fault') return { fault: this.discardPending() };
-      // `found` is undefined for a line above the header, so the search then continues.
-      this.#header = found;
-      return 'nothing';
-    }
-    const header = this.#header;
-    // Fast path: a line without quotes can simply be split at the separator.
-    if (this.#pendingRow === undefined && !text.includes('"')) {
-      const cells = text.split(header.separator);
-      if (cells.every((cell) => cell.trim() === '')) return 'nothing';
-      const trimmed = header.isPadded ? cells.map((cell) => cell.trim()) : cells;
-      return this.#finishRow(header, trimmed, lineBreak);
-    }
-    const row = (this.#pendingRow ??= new CsvCells(header.separator, header.isPadded));
-    const state = row.add(text, lineBreak);
-    if (state === 'open') return 'open';
-    if (state === 'fault') return { fault: this.discardPending() };
-    this.#pendingRow = undefined;
-    return this.#finishRow(header, row.cells, lineBreak);
-  }
-
-  /** Discards the incomplete row. Returns the end of an error message that begins "line N". */
-  discardPending(): string {
-    this.#pendingRow = undefined;
-    if (this.#header === undefined) this.#headerSearch.discardPending();
-    else this.#hasBrokenQuote = true;
-    return 'is not CSV: a quoted cell has no closing quote';
-  }
-
-  /** Called at the end of the input. Throws if the file has text, but no header. */
-  end(): void {
-    if (this.#header === undefined) this.#headerSearch.end();
-  }
-
-  #finishRow(header: CsvHeader, cells: string[], lineBreak: string): LineParseResult {
-    const { length } = header.columns;
-    // Spreadsheets may add separators at the end of a line. They are not cells.
-    while (cells.length > length && cells.at(-1) === '') cells.pop();
-    if (cells.length === length) return buildRecord(header, cells);
-    const rejectionDetail = cells.length > length ? '' : this.#explainShortRow(lineBreak);
-    if (rejectionDetail === undefined) return buildRecord(header, cells);
-    const count = cells.length === 1 ? '1 cell' : `${cells.length} cells`;
-    const source = this.options.columns === undefined ? 'the header' : '--columns';
-    return { problem: `is not CSV: ${count}, where ${source} has ${length}${rejectionDetail}` };
-  }
-
-  /**
-   * Returns the end of the message that rejects a short row, or undefined if it is accepted. An
-   * empty `lineBreak` means that the input ends in this row.
-   */
-  #explainShortRow(lineBreak: string): string | undefined {
-    if (this.#hasBrokenQuote)
-      return '; it may be a part of the unclosed quoted cell above, so correct that first';
-    if (this.options.padRows !== true)
-      return `; ${lineBreak === '' ? 'the file may be truncated, but ' : ''}if rows omit their empty last cells, give --pad-rows`;
-    if (lineBreak !== '') return undefined;
-    return '; the file may be truncated. If it is complete, end it with a line break';
-  }
-}
-
-const BLANK_ROW = /^[\s,;|]*$/;
-
-/**
- * The prototype of all records. With `Object.prototype`, a column named `__proto__` would set the
- * record's prototype. So records inherit from this empty object. Giving the records themselves a
- * null prototype would also work, but is three times slower.
- */
+/** With this prototype, a column may be named `__proto__`. A null one is three times slower. */
 const EMPTY_PROTOTYPE = Object.create(null) as object;
 
-/** Cells that are missing at the end of the row are empty. */
-function buildRecord({ columns, aliases }: CsvHeader, cells: readonly string[]): LineParseResult {
-  const record = Object.create(EMPTY_PROTOTYPE) as Record<string, string>;
-  for (let index = 0; index < columns.length; index++)
-    record[columns[index] as string] = cells[index] ?? '';
-  const json = JSON.stringify(record);
+const toLines = (head: string[]) => head.join('').split(/(?<=\n|\r(?!\n))/);
+
+export async function* readCsv(
+  input: AsyncIterable<string>,
+  options: CsvOptions,
+  note: (text: string) => void,
+): RecordBatches {
+  const { head, rest } = await readAhead(input, (soFar) => {
+    if (soFar.join('').length > MAX_ROW_BYTES) return true;
+    // The last line may be incomplete.
+    const lines = toLines([...soFar, '.']).slice(0, -1);
+    const found = findHeader(lines, options);
+    return found instanceof Error ? lines.length > 2 * MAX_LINES_ABOVE : found !== undefined;
+  });
+  const lines = toLines(head);
+  const header = findHeader(lines, options);
+  if (header instanceof Error) throw header;
+  if (header === undefined && head.join('').length <= MAX_ROW_BYTES) return;
+  if (header === undefined) throw new UnreadableInputError('the input begins with no CSV row');
+  for (const text of header.notes) if (text) note(text);
+  const above = lines.splice(0, header.linesAbove).join('');
+  yield* readRows(prepend([lines.join('')], rest), Buffer.byteLength(above), header, options);
+}
+
+/** `chunks` begin at the header, or else at the first row, which is at the offset `firstByte`. */
+async function* readRows(
+  chunks: AsyncIterable<string>,
+  firstByte: number,
+  header: CsvHeader,
+  options: CsvOptions,
+): RecordBatches {
+  const toRecord = createRowConverter(header, options);
+  const records: InputRecord[] = [];
+  // `bytes` holds the text from the offset `base` on. The next row is at `offset`, and on `line`.
+  let [bytes, base, offset, line] = [Buffer.alloc(0), 0, 0, header.linesAbove + 1];
+  const unclosed = (detail: string) =>
+    new UnreadableInputError(
+      `line ${line}: a quoted cell of this row has no closing quote ${detail}`,
+      'Close the quote, and double each quote inside the cell. The file may also be truncated.',
+    );
+  const onRow = (cells: string[], { bytes: end }: { bytes: number }): undefined => {
+    const text = bytes.toString('utf8', offset - base, end - base);
+    if (!checkClosingQuotes(cells, text)) throw unclosed('at its end');
+    const isHeader = offset === 0 && options.columns === undefined;
+    const isBlank = cells.every((cell) => cell.trim() === '') && !text.includes('"');
+    if (!isHeader && !isBlank) records.push(toRecord(cells, text, line, firstByte + end));
+    line += countLineBreaks(text);
+    offset = end;
+  };
+  const { separator: delimiter, isPadded: trim } = header;
+  const dialect = { ...DIALECT, delimiter, trim, relax_column_count: true };
+  // Errors arrive through the callbacks of `write` and `end`.
+  const parser = new Parser({ ...dialect, on_record: onRow }).on('error', () => {});
+  async function* settle(send: (done: (error?: Error | null) => void) => void): RecordBatches {
+    const error = await new Promise(send);
+    yield records.splice(0);
+    if (error) throw error instanceof CsvError ? unclosed('at its end') : error;
+  }
+  for await (const chunk of chunks) {
+    const added = Buffer.from(chunk);
+    [bytes, base] = [Buffer.concat([bytes.subarray(offset - base), added]), offset];
+    yield* settle((done) => parser.write(added, done));
+    if (base + bytes.length - offset > MAX_ROW_BYTES)
+      throw unclosed(`within ${MAX_ROW_BYTES} bytes, or the row is longer than that`);
+  }
+  yield* settle((done) => parser.end(done));
+}
+
+function createRowConverter({ columns }: CsvHeader, { fields, padRows, ...given }: CsvOptions) {
+  const expected = `where ${given.columns ? '--columns' : 'the header'} has ${columns.length}`;
   // An alias is a required field whose column is spelled differently, such as `id` for `ID`.
-  // Aliases are added after serializing, so that the JSON has only the file's own column names.
-  for (const [field, column] of aliases) record[field] = cells[column] ?? '';
-  return { value: record, json };
+  const aliases = fields
+    .filter((field) => !columns.includes(field))
+    .map((field) => [field, findColumns(columns, field)[0] as string] as const);
+  return (cells: string[], text: string, line: number, endByte: number): InputRecord => {
+    // Spreadsheets may add separators at the end of a line. They are not cells.
+    while (cells.length > columns.length && cells.at(-1) === '') cells.pop();
+    const advice = cells.length < columns.length ? explainShortRow(text, padRows) : '';
+    if (cells.length !== columns.length && advice !== undefined) {
+      const problem = `is not CSV: ${formatItems(cells.length, 'cell')}, ${expected}${advice}`;
+      return { line, endByte, problem, text: text.trimEnd() };
+    }
+    const row = Object.create(EMPTY_PROTOTYPE) as Record<string, string | undefined>;
+    for (let index = 0; index < columns.length; index++)
+      row[columns[index] as string] = cells[index] ?? '';
+    // The JSON has only the file's own column names.
+    const value = aliases.length === 0 ? row : { ...row };
+    for (const [field, column] of aliases) value[field] = row[column];
+    return { line, endByte, text, value, toJson: () => JSON.stringify(row) };
+  };
+}
+
+/** Returns the end of the message that rejects a short row, or undefined if it is accepted. */
+function explainShortRow(text: string, padRows: boolean | undefined): string | undefined {
+  const cut = /[\r\n]$/.test(text) ? '' : '; the file may be truncated';
+  if (!padRows) return `${cut}; if rows omit their empty last cells, give --pad-rows`;
+  return cut === '' ? undefined : `${cut}. If it is complete, end it with a line break`;
 }

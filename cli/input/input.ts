@@ -35,11 +35,10 @@ export function openInput(path: string | undefined, missingInputMessage: string)
   }
   const stats = statSync(path);
   if (stats.isDirectory()) throw usageError(`${path} is a directory, not a file`);
-  return {
-    path,
-    stats: stats.isFile() ? stats : undefined,
-    chunks: createReadStream(path, { highWaterMark: CHUNK_BYTES }),
-  };
+  // With `start`, each opening reads a file from its beginning, even through /dev/stdin.
+  const options = { highWaterMark: CHUNK_BYTES, ...(stats.isFile() && { start: 0 }) };
+  const chunks = createReadStream(path, options);
+  return { path, stats: stats.isFile() ? stats : undefined, chunks };
 }
 
 /**
@@ -60,18 +59,6 @@ export async function readEntireInput(input: Input, maxBytes: number): Promise<U
     parts.push(part);
   }
   return Buffer.concat(parts);
-}
-
-/** Yields `chunks` without their first `bytes` bytes. */
-export async function* skipBytes(
-  bytes: number,
-  chunks: AsyncIterable<Uint8Array>,
-): AsyncGenerator<Uint8Array> {
-  let bytesToSkip = bytes;
-  for await (const chunk of chunks) {
-    if (bytesToSkip < chunk.length) yield chunk.subarray(bytesToSkip);
-    bytesToSkip = Math.max(bytesToSkip - chunk.length, 0);
-  }
 }
 
 /**

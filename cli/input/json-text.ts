@@ -47,7 +47,7 @@ export function parseJson(text: string): JsonParseResult {
 }
 
 /**
- * Returns the source text of the field at `path` in compact JSON, which preserves all digits of
+ * Returns the source text of the field at `path` in JSON, which preserves all digits of
  * numbers. For `{"a":{"b":1.50}}` and the path `['a', 'b']`, it returns `1.50`.
  */
 export function findFieldText(json: string, path: readonly string[]): string | undefined {
@@ -70,38 +70,30 @@ export function findAtPath<T>(
   return value;
 }
 
-/**
- * Maps each member name of a JSON object to the source text of its value. The map is empty if
- * `json` is not an object.
- */
+/** Maps each member name of a JSON object, or index of an array, to the source text of its value. */
 export function splitJsonMembers(json: string): Map<string, string> {
   const members = new Map<string, string>();
-  if (!json.startsWith('{')) return members;
-  let depth = 0;
-  let name = '';
-  // The offset at which the current member's value starts, or 0 while its name is being read.
-  let valueStart = 0;
-  // Depth 1 is directly inside the object. A value ends at a comma there, or at the closing brace.
+  let [depth, start] = [0, 1];
+  let name: string | undefined;
+  // Depth 1 is directly inside. A value ends at a comma there, or at the closing bracket.
   for (const { 0: token, index } of json.matchAll(JSON_TOKEN)) {
-    if (token === '}' || token === ']') depth--;
-    if (valueStart > 0 && ((depth === 1 && token === ',') || depth === 0)) {
-      members.set(name, json.slice(valueStart, index));
-      valueStart = 0;
-    } else if (depth === 1 && valueStart === 0) {
-      if (token === ':') valueStart = index + 1;
-      else if (token !== ',') name = JSON.parse(token) as string;
-    }
     if (token === '{' || token === '[') depth++;
+    const isEnd = (token === '}' || token === ']') && --depth === 0;
+    if (!isEnd && (depth !== 1 || (token !== ',' && token !== ':'))) continue;
+    const text = json.slice(start, index).trim();
+    start = index + 1;
+    if (token === ':') name = JSON.parse(text) as string;
+    else if (text !== '') members.set(name ?? String(members.size), text);
   }
   return members;
 }
 
 /**
- * A fast check of whether the text may contain a number that JSON.parse would round: one of 16 or
+ * A fast check of whether an object or array may contain a number that JSON.parse would round: one of 16 or
  * more characters, or one with an exponent. It can return false positives.
  */
 export function mayLoseDigits(json: string): boolean {
-  return /\d[\d.]{15}|\d[eE][-+\d]/.test(json);
+  return /[:,[]\s*-?\d(?:[\d.]{15}|[\d.]{0,14}[eE])/.test(json);
 }
 
 /**

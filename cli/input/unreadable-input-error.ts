@@ -1,16 +1,16 @@
 import { CommandFailure } from '../output/failure.js';
 
 /**
- * Thrown when an input file of a command such as `kvctl import` cannot be read beyond some point,
- * for example because of a syntax error or a wrong encoding. The records before that point are
- * valid. The exit code is 1.
+ * Thrown when the input of a command such as `kvctl import` cannot be used beyond some point, as at
+ * a syntax error. The records before that point are valid. The exit code is 1.
  */
 export class UnreadableInputError extends CommandFailure {
   constructor(
     message: string,
     advice = 'Correct the input. If the wrong format was detected, specify the correct one with --format.',
+    code = 'BROKEN_INPUT',
   ) {
-    super(/* exitCode */ 1, 'BROKEN_INPUT', message, advice);
+    super(/* exitCode */ 1, code, message, advice);
   }
 }
 

@@ -8,9 +8,8 @@ import { errorView, usageError } from '../output/failure.js';
 import type { Input } from '../input/input.js';
 import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import { writtenView } from '../output/written-view.js';
-import { readJson } from '../input/record-source.js';
 import { openText } from '../input/text-encoding.js';
-import type { InputRecord } from '../input/record-assembler.js';
+import type { InputRecord } from '../input/input-record.js';
 import { findJsonLoss } from './json-loss.js';
 
 const OPERATION_TYPES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
@@ -51,7 +50,7 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
 export function parseBatchLine(record: InputRecord): ReturnType<typeof parseOperation> {
   if ('problem' in record) return record;
   const operation = parseOperation(record.value);
-  const loss = 'problem' in operation ? undefined : findJsonLoss(record.json);
+  const loss = 'problem' in operation ? undefined : findJsonLoss(record.text);
   return loss === undefined ? operation : { problem: loss };
 }
 
@@ -98,7 +97,10 @@ export async function readOperations(
   { chunks }: Pick<Input, 'chunks'>,
   encoding: string | undefined,
 ) {
-  const text = await openText(chunks, encoding);
-  const isArray = /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString());
-  return readJson(text, isArray);
+  const { start, chunks: text } = await openText(chunks, encoding);
+  // The readers are loaded on demand, because of their library.
+  const { JsonStream } = await import('../input/json-stream.js');
+  const { readJsonLines } = await import('../input/json-lines.js');
+  const isArray = /^\s*\[\s*(?:\{|\]?\s*$)/.test(start);
+  return isArray ? new JsonStream({ path: '' }).read(text) : readJsonLines(text);
 }

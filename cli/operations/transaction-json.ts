@@ -13,7 +13,7 @@ import { formatVersion, parseVersion, type Version } from '../../src/core/record
 import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js';
 import type { Appended, Kv, Queue, Stream, Transaction } from '../../src/index.js';
 import type { Input } from '../input/input.js';
-import type { InputRecord } from '../input/record-assembler.js';
+import type { InputRecord } from '../input/input-record.js';
 import { inNamespace } from '../options/connection.js';
 import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import { jsonToBytes } from '../output/byte-text.js';
@@ -50,7 +50,7 @@ export async function readTransactionLines(
   for await (const records of await readOperations(input, encoding)) {
     for (const record of records) {
       if ('problem' in record) throw invalidLineError(record, record.problem);
-      const loss = findJsonLoss(record.json);
+      const loss = findJsonLoss(record.text);
       if (loss !== undefined) throw invalidLineError(record, loss);
       lines.push(record);
       if (lines.length > MAX_LINES)

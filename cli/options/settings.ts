@@ -168,7 +168,7 @@ export function keyArgument(key: string, isHex = false): Uint8Array {
 export const encodingOption = (): Option =>
   new Option(
     '--encoding <name>',
-    'input encoding, such as windows-1252, utf-16le or shift_jis (default: UTF-8, or UTF-16 if detected)',
+    'input encoding, such as windows-1252, utf-16le or shift_jis (default: UTF-8, or UTF-16 after a byte order mark)',
   ).argParser((text) => {
     const name = normalizeEncodingName(text);
     if (name !== undefined) return name;

@@ -20,7 +20,7 @@ const PAGE_FOLDER = join(DIST, '..', 'cli', 'ui', 'page');
  * grpc-js loads proto-loader only for channelz and load reports, which no command uses.
  */
 const EXCLUDED_MODULES = [
-  /\/(node-log|file-lock|folder-lock|ca-folder|start-console|serve-gateway)\.js$/,
+  /\/(node-log|file-lock|folder-lock|ca-folder|start-console|serve-gateway|csv-header|csv-rows)\.js$/,
   '@grpc/proto-loader',
 ];
 
@@ -55,7 +55,7 @@ rmSync(BUNDLE_FOLDER, { recursive: true, force: true });
 mkdirSync(BUNDLE_FOLDER);
 writeFileSync(
   join(BUNDLE_FOLDER, 'LICENSES'),
-  collectLicenses([...moduleIds, ...(await bundlePage())]),
+  collectLicenses([...moduleIds, ...(await bundlePage()), ...(await bundleStringWidth())]),
 );
 // Writes dist/.npmignore, which selects the files of the npm package.
 chooseShippedFiles(DIST);
@@ -86,6 +86,18 @@ async function bundlePage(): Promise<string[]> {
   for (const name of ['index.html', 'icon.svg'])
     copyFileSync(join(PAGE_FOLDER, name), join(dir, name));
   return page.output[0].moduleIds;
+}
+
+/**
+ * Converts string-width to one CommonJS file, so that cli/output/text-width.ts can load it on demand
+ * in every installation. Returns the paths of the bundled modules.
+ */
+async function bundleStringWidth(): Promise<string[]> {
+  const library = await build({
+    input: fileURLToPath(import.meta.resolve('string-width')),
+    output: { file: join(BUNDLE_FOLDER, 'string-width.cjs'), format: 'cjs', comments: false },
+  });
+  return library.output[0].moduleIds;
 }
 
 /** Escapes non-ASCII characters. ASCII source needs no decoding, and takes half the memory. */

@@ -28,7 +28,14 @@ export const ADVICE: readonly Advice[] = [
     words: /(?:with|give|add) --(?:lease-)?ttl\b(?!-)/i,
     tests: {
       'cli/commands/import/import.ts': keys('expires the permanent keys too'),
-      'cli/commands/import/leased-keys.ts': keys('expire only the leased keys'),
+      'cli/commands/import/import-check.ts': keys('expire only the leased keys'),
+    },
+  },
+  {
+    words: /give --allow-duplicates/,
+    tests: {
+      'cli/commands/import/import-check.ts': keys('names the flag that accepts it'),
+      'cli/commands/import/seen-keys.ts': keys('names the flag that accepts it'),
     },
   },
   {

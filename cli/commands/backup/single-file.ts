@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { TextDecoder } from 'node:util';
 import { refusalError, usageError } from '../../output/failure.js';
-import { openInput, skipBytes } from '../../input/input.js';
+import { openInput } from '../../input/input.js';
 import { note } from '../../output/output.js';
 import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { BackupFile } from './backup-file.js';
@@ -135,5 +135,17 @@ async function* readChunks(handle: FileHandle): AsyncGenerator<Uint8Array> {
     if (bytesRead === 0) return;
     position += bytesRead;
     yield buffer.subarray(0, bytesRead);
+  }
+}
+
+/** Yields `chunks` without their first `bytes` bytes. */
+async function* skipBytes(
+  bytes: number,
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<Uint8Array> {
+  let bytesToSkip = bytes;
+  for await (const chunk of chunks) {
+    if (bytesToSkip < chunk.length) yield chunk.subarray(bytesToSkip);
+    bytesToSkip = Math.max(bytesToSkip - chunk.length, 0);
   }
 }

@@ -9,7 +9,7 @@ import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import { refusalError, type CommandFailure } from '../../output/failure.js';
 import { compactJson, splitJsonMembers, parseJson } from '../../input/json-text.js';
-import type { RecordFormat } from '../../input/record-reader.js';
+import type { RecordFormat } from '../../input/record-source.js';
 import { createArrayWriter } from '../../output/json-array.js';
 
 export interface ExportWriter {

@@ -12,7 +12,7 @@ import { requireKvError, usageError } from '../../output/failure.js';
 import { note, writeData } from '../../output/output.js';
 import { OutputFile } from '../../output/output-file.js';
 import { Progress } from '../../output/progress.js';
-import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
+import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/record-source.js';
 import { keyHexOption, type Settings } from '../../options/settings.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { KvCommand } from '../../options/kv-command.js';

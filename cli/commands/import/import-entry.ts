@@ -5,7 +5,7 @@ import { jsonToBytes } from '../../output/byte-text.js';
 import { findFieldText } from '../../input/json-text.js';
 import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
 import { describeLeasePlan, type LeasePlan } from './leased-keys.js';
-import type { InputRecord } from '../../input/record-assembler.js';
+import type { InputRecord, ValidRecord } from '../../input/input-record.js';
 import {
   EXPIRES_AT_FIELD,
   readExpiry,
@@ -39,9 +39,18 @@ export interface ImportPlan {
   readonly leases?: LeasePlan | undefined;
 }
 
+/** Where and for how long a record is stored. */
+export interface ImportKey {
+  readonly key: Uint8Array;
+  /** The first field of `--key` that is empty in this record. */
+  readonly emptyField: string | undefined;
+  readonly expiry: ImportedExpiry | undefined;
+  /** False if the record has no expiry, or that of `--ttl`. */
+  readonly hasOwnExpiry: boolean;
+}
+
 export type ImportEntry =
-  | { ok: true; key: Uint8Array; value: Uint8Array; expiry: ImportedExpiry | undefined }
-  | { ok: false; reason: string; text: string };
+  (ImportKey & { ok: true; value: Uint8Array }) | { ok: false; reason: string };
 
 const BYTES_RULE = 'text or {"base64": ...}';
 /** The accepted spellings of a record's `base64` field, and what each means. */
@@ -96,36 +105,35 @@ export function parseBase64Mark(
  * the sizes later.
  */
 export function toImportEntry(plan: ImportPlan, record: InputRecord): ImportEntry {
-  if ('problem' in record) return { ok: false, reason: record.problem, text: record.text };
-  const reject = (reason: string): ImportEntry => ({ ok: false, reason, text: record.json });
-  const key = extractKey(plan, record);
-  if (typeof key === 'string') return reject(key);
+  if ('problem' in record) return { ok: false, reason: record.problem };
+  const where = toImportKey(plan, record);
+  if (typeof where === 'string') return { ok: false, reason: where };
   const value = extractValue(plan, record);
-  if (typeof value === 'string') return reject(value);
-  const expiry = extractExpiry(plan, record);
-  return typeof expiry === 'string' ? reject(expiry) : { ok: true, key, value, expiry };
+  if (typeof value === 'string') return { ok: false, reason: value };
+  const { key, emptyField, expiry, hasOwnExpiry } = where;
+  return { ok: true, key, value, emptyField, expiry, hasOwnExpiry };
 }
 
-// The functions below return one component of an entry, or a string with the reason why the record
-// is rejected.
+// The functions below return a part of an entry, or a string with the reason why the record is
+// rejected.
 
-type ParsedRecord = Extract<InputRecord, { json: string }>;
-
-function extractKey(
-  { key: template }: ImportPlan,
-  { value, json }: ParsedRecord,
-): Uint8Array | string {
-  if (template === undefined) {
-    const problem = `has no "key" that is ${BYTES_RULE}; to make keys from other fields, use --key`;
-    return jsonToBytes(fieldOf(value, ['key'])) ?? problem;
-  }
-  const key = renderKey(template, value, json);
-  return key.ok ? (jsonToBytes(key.key) ?? 'its key contains an unpaired surrogate') : key.reason;
+export function toImportKey(plan: ImportPlan, record: ValidRecord): ImportKey | string {
+  const rendered = plan.key && renderKey(plan.key, record.value, record.text);
+  if (rendered?.ok === false) return rendered.reason;
+  const key = jsonToBytes(rendered ? rendered.key : fieldOf(record.value, ['key']));
+  if (key === undefined)
+    return rendered
+      ? 'its key contains an unpaired surrogate'
+      : `has no "key" that is ${BYTES_RULE}; to make keys from other fields, use --key`;
+  const own = extractOwnExpiry(plan, record);
+  if (typeof own === 'string') return own;
+  const expiry = own ?? (plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs });
+  return { key, emptyField: rendered?.emptyField, expiry, hasOwnExpiry: own !== undefined };
 }
 
 function extractValue(
   plan: ImportPlan,
-  { value: record, json }: ParsedRecord,
+  { value: record, toJson }: ValidRecord,
 ): Uint8Array | string {
   const encoded = parseBase64Mark(plan, record) === true && fieldOf(record, ['value']);
   if (typeof encoded === 'string') return decodeBase64(encoded);
@@ -134,12 +142,12 @@ function extractValue(
     const problem = `has no "value" that is ${BYTES_RULE}; to store it as JSON, use --key '{key}' --value value`;
     return jsonToBytes(fieldOf(record, ['value'])) ?? problem;
   }
-  if (valueField === undefined) return Buffer.from(json, 'utf8');
+  if (valueField === undefined) return Buffer.from(toJson(), 'utf8');
   const value = fieldOf(record, valueField);
   if (value === undefined) return `has no field "${valueField.join('.')}"`;
   // A value that is not a string is stored as its original JSON text, because parsed numbers could
   // lose digits.
-  const text = typeof value === 'string' ? value : findFieldText(json, valueField);
+  const text = typeof value === 'string' ? value : findFieldText(toJson(), valueField);
   return jsonToBytes(text) ?? 'its value contains an unpaired surrogate';
 }
 
@@ -152,12 +160,11 @@ function decodeBase64(text: string): Uint8Array | string {
 
 /**
  * Returns the expiry from the first source that applies: the TTL for leased keys, the fields named
- * by options, the built-in fields (such as `expiresAt` and `ttl`), and `--ttl`. Undefined means no
- * expiry.
+ * by options, and the built-in fields (such as `expiresAt` and `ttl`). Undefined means none.
  */
-function extractExpiry(
+function extractOwnExpiry(
   plan: ImportPlan,
-  { value: record, isLeased }: ParsedRecord,
+  { value: record, isLeased }: ValidRecord,
 ): ImportedExpiry | string | undefined {
   if (isLeased && plan.leases !== undefined && plan.leases.kind !== 'skip')
     return { ttlMs: plan.leases.ttlMs };
@@ -167,7 +174,7 @@ function extractExpiry(
     const hasBoth = field === EXPIRES_AT_FIELD && readExpiry(record, TTL_FIELD) !== undefined;
     return hasBoth ? 'has both "expiresAt" and "ttl"' : expiry;
   }
-  return plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs };
+  return undefined;
 }
 
 /**

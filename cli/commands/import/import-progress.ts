@@ -3,9 +3,8 @@
 // import continues, so one import may take several runs of the command.
 
 import { closeSync, openSync, writeSync } from 'node:fs';
-import { hash32 } from '../../../src/core/records/hash.js';
+import type { InputRecord } from '../../input/input-record.js';
 import { AcknowledgedPrefix } from './acknowledged-prefix.js';
-import { bytesToDisplay } from '../../output/byte-text.js';
 import { PRIVATE_FILE_MODE, removeCheckpointSync } from '../../output/output-file.js';
 import { readResumePoint, writeResumePoint, type InputIdentity } from './resume-point.js';
 
@@ -26,15 +25,6 @@ export interface ImportProgressOptions {
   readonly isRestart: boolean;
   /** In a dry run, the resume point is read, but no file is changed. */
   readonly isDryRun: boolean;
-}
-
-/** What is remembered about a record until it is stored or rejected. */
-export interface PendingRecord {
-  /** The line on which the record begins, counted from 1. */
-  readonly line: number;
-  /** The offset in the input at which the record ends. */
-  readonly endByte: number;
-  readonly text: string;
 }
 
 interface Rejection {
@@ -69,12 +59,10 @@ export class ImportProgress {
   /** The unbroken sequence of finished records at the start of the input, over all runs. */
   readonly #finishedPrefix: AcknowledgedPrefix;
   /** The records that are started but not finished, by index. */
-  readonly #pending = new Map<number, PendingRecord>();
+  readonly #pending = new Map<number, InputRecord>();
   readonly #rejectsFd: number | undefined;
   /** How many records earlier runs have finished. This run skips them. */
   readonly resumedAfter: number;
-  /** The keys that this run has seen more than once. */
-  readonly duplicates = new DuplicateKeys();
   /** The first few rejections of this run, which are shown to the user. */
   readonly firstRejections: Rejection[] = [];
   /** The number of records that this run has stored. */
@@ -89,11 +77,6 @@ export class ImportProgress {
    * The number of records that this run has left out because of `--skip-leased` or `--only-leased`.
    */
   skippedThisRun = 0;
-  /**
-   * The number of records that had a lease in etcd. It covers all runs without being saved, because
-   * each run reads the input from the start.
-   */
-  leasedInAllRuns = 0;
   /** The number of records rejected by this run and by the runs that it resumes. */
   rejectedInAllRuns: number;
   /** Whether the last {@link save} succeeded, and its resume point still exists. */
@@ -131,7 +114,7 @@ export class ImportProgress {
     return this.#finishedPrefix.byte;
   }
 
-  recordStarted(index: number, record: PendingRecord): void {
+  recordStarted(index: number, record: InputRecord): void {
     this.#pending.set(index, record);
   }
 
@@ -151,12 +134,14 @@ export class ImportProgress {
   }
 
   recordRejected(index: number, reason: string): void {
-    const { line, text } = this.#pending.get(index) as PendingRecord;
+    const record = this.#pending.get(index) as InputRecord;
+    const { line } = record;
     this.rejectedInAllRuns++;
     if (this.options.resumeFile !== undefined) this.#rejectedBeyondResumePoint.add(index);
     if (this.firstRejections.length < MAX_REJECTIONS_SHOWN)
       this.firstRejections.push({ index, line, reason });
     if (this.#rejectsFd !== undefined) {
+      const text = 'problem' in record ? record.text : record.toJson();
       writeSync(this.#rejectsFd, `${JSON.stringify({ line, reason, text })}\n`);
     }
     this.#markFinished(index);
@@ -193,42 +178,10 @@ export class ImportProgress {
   }
 
   #markFinished(index: number): void {
-    const { endByte } = this.#pending.get(index) as PendingRecord;
+    const { endByte } = this.#pending.get(index) as InputRecord;
     this.#pending.delete(index);
     this.#finishedPrefix.markDone(index, endByte);
   }
 }
 
 const MAX_REJECTIONS_SHOWN = 10;
-const MAX_DUPLICATES_SHOWN = 3;
-
-/**
- * Counts keys that occur more than once. It stores only 53-bit hashes, so with a million distinct
- * keys it reports a false duplicate in one of ten thousand imports.
- */
-export class DuplicateKeys {
-  readonly #hashes = new Set<number>();
-  count = 0;
-  /** The first few duplicates, as examples for the user. */
-  readonly examples: { readonly line: number; readonly key: string }[] = [];
-
-  constructor(private readonly capacity = 2_000_000) {}
-
-  /** Whether the capacity is exhausted, in which case there may be more duplicates than `count`. */
-  get isFull(): boolean {
-    return this.#hashes.size >= this.capacity;
-  }
-
-  add(key: Uint8Array, line: number): void {
-    // Combines a 32-bit hash with 21 bits of a second hash (seed 1) into the 53 bits that a number
-    // holds exactly. 0x20_0000 is 2^21.
-    const hash = hash32(key) * 0x20_0000 + (hash32(key, 1) >>> 11);
-    if (this.#hashes.has(hash)) {
-      this.count++;
-      if (this.examples.length < MAX_DUPLICATES_SHOWN)
-        this.examples.push({ line, key: bytesToDisplay(key) });
-    } else if (!this.isFull) {
-      this.#hashes.add(hash);
-    }
-  }
-}

@@ -20,6 +20,8 @@ export interface PumpOptions {
   readonly concurrency: number;
   /** How long a record is retried before the import stops. */
   readonly giveUpMs: number;
+  /** Whether no key is offered twice, so that the keys in flight need not be remembered. */
+  readonly hasUniqueKeys?: boolean;
   /**
    * Is called when the put of record number `index` has succeeded, or resolved to {@link SKIPPED}.
    */
@@ -56,6 +58,7 @@ export class ImportPump {
   /** Whether any attempt of a put has succeeded, or failed with an unknown outcome. */
   mayHaveWritten = false;
   readonly #keysInFlight = new Set<string>();
+  #putsInFlight = 0;
   #bytesInFlight = 0;
   #failure: unknown;
   #isRetrying = false;
@@ -84,19 +87,24 @@ export class ImportPump {
   ): Promise<void> | undefined {
     if (this.#failure !== undefined) throw this.#failure;
     if (this.#stop.signal.aborted) throw new Error('the import was stopped');
-    const latin1Key = toLatin1(key);
+    const latin1Key = this.options.hasUniqueKeys ? undefined : toLatin1(key);
     if (
-      this.#keysInFlight.size >= this.options.concurrency ||
+      this.#putsInFlight >= this.options.concurrency ||
       (this.#bytesInFlight > 0 && this.#bytesInFlight + value.length > MAX_BYTES_IN_FLIGHT) ||
-      this.#keysInFlight.has(latin1Key)
+      (latin1Key !== undefined && this.#keysInFlight.has(latin1Key))
     ) {
       return this.waitForPut();
     }
-    this.#keysInFlight.add(latin1Key);
+    if (latin1Key !== undefined) this.#keysInFlight.add(latin1Key);
+    this.#putsInFlight++;
     this.#bytesInFlight += value.length;
-    void this.#putUntilDone(index, key, value, expiry)
-      .catch((error: unknown) => this.#fail(error, index))
-      .then(() => this.#onPutFinished(latin1Key, value.length));
+    this.#putUntilDone(index, key, value, expiry).then(
+      () => this.#onPutFinished(latin1Key, value.length),
+      (error: unknown) => {
+        this.#fail(error, index);
+        this.#onPutFinished(latin1Key, value.length);
+      },
+    );
     return undefined;
   }
 
@@ -109,7 +117,7 @@ export class ImportPump {
 
   /** Resolves when no put is in flight. Throws the error that has stopped the import. */
   async drain(): Promise<void> {
-    while (this.#keysInFlight.size > 0) await this.waitForPut();
+    while (this.#putsInFlight > 0) await this.waitForPut();
     if (this.#failure !== undefined) throw this.#failure;
   }
 
@@ -164,8 +172,9 @@ export class ImportPump {
     this.options.onRetryingChange(error);
   }
 
-  #onPutFinished(latin1Key: string, valueBytes: number): void {
-    this.#keysInFlight.delete(latin1Key);
+  #onPutFinished(latin1Key: string | undefined, valueBytes: number): void {
+    if (latin1Key !== undefined) this.#keysInFlight.delete(latin1Key);
+    this.#putsInFlight--;
     this.#bytesInFlight -= valueBytes;
     this.#wake?.();
     this.#wake = undefined;

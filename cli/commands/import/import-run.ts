@@ -18,15 +18,20 @@ import {
   type RecordSource,
   type SourceOptions,
 } from '../../input/record-source.js';
-import { openInput, type Input } from '../../input/input.js';
+import type { Input } from '../../input/input.js';
 import { isSkippedByLeasePlan } from './leased-keys.js';
 import { note } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
-import { UnusedFields } from './unused-fields.js';
+import type { ImportCheck } from './import-check.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 
-export interface ImportSettings extends Pick<PumpOptions, 'concurrency' | 'giveUpMs'> {
+export interface ImportSettings extends Pick<
+  PumpOptions,
+  'concurrency' | 'giveUpMs' | 'hasUniqueKeys'
+> {
   readonly source: SourceOptions;
+  /** Undefined if the input is a file, which has been checked already. */
+  readonly check: ImportCheck | undefined;
 }
 
 const SAVE_INTERVAL_MS = 2_000;
@@ -93,16 +98,19 @@ export async function runImport(
   const showProgress = () => progressLine?.update(importProgress.byte, importProgress.records);
   const progressTimer = setInterval(showProgress, PROGRESS_INTERVAL_MS);
   try {
-    const source = await openRecordSource(input, settings.source, notify);
+    const source = await openRecordSource(
+      input,
+      settings.source,
+      settings.check ? notify : () => {},
+    );
     progressLine = new Progress({
       verb: 'imported',
       items: 'records',
-      // The file size is a usable total only if the input is not converted from another encoding.
-      total: source.hasFileOffsets ? input.stats?.size : undefined,
+      total: source.totalBytes,
       startDone: importProgress.byte,
       startItems: importProgress.records,
     });
-    await pumpRecords(source, pump, plan, importProgress, (text) => notify(`warning: ${text}`));
+    await pumpRecords(source, pump, plan, importProgress, settings.check, notify);
     await pump.drain();
     importProgress.finish();
   } catch (error) {
@@ -126,83 +134,36 @@ export async function runImport(
   }
 }
 
-/**
- * Reads ahead in a file until it has seen the fields that `--ttl-field` and `--expires-field` name,
- * so that a misspelled name fails before anything is stored. A pipe cannot be read twice, so there
- * the error comes at the end of the import.
- */
-export async function checkExpiryFields(
-  { path, stats }: Input,
-  plan: ImportPlan,
-  source: SourceOptions,
-): Promise<void> {
-  // `UnusedFields` examines records for fields that the import ignores, and also tracks whether the
-  // named expiry fields have appeared. With no such field named, there is nothing to wait for.
-  const unusedFields = new UnusedFields(plan);
-  const isPipe = stats === undefined;
-  if (isPipe || unusedFields.hasSeenExpiryFields) return;
-  // Open the file a second time, so that the import itself still reads from the start.
-  const input = openInput(path, /* missingInputMessage */ '');
-  let hasRecords = false;
-  let advice: string | undefined;
-  try {
-    const { batches, suggestOption } = await openRecordSource(input, source, () => {});
-    for await (const records of batches) {
-      for (const record of records) if ('value' in record) unusedFields.inspect(record.value);
-      if (unusedFields.hasSeenExpiryFields) return;
-      hasRecords ||= records.length > 0;
-    }
-    advice = suggestOption?.();
-  } finally {
-    input.chunks.destroy();
-  }
-  // Throws if a named expiry field is in no record. Warnings are ignored here, because the import
-  // prints them later.
-  try {
-    if (hasRecords) unusedFields.end();
-  } catch (error) {
-    if (advice !== undefined) note(advice);
-    throw error;
-  }
-}
-
 /** Passes each record to the pump, except for those that earlier runs have finished. */
 async function pumpRecords(
   { batches, suggestOption }: RecordSource,
   pump: ImportPump,
   plan: ImportPlan,
   importProgress: ImportProgress,
-  warn: (text: string) => void,
+  check: ImportCheck | undefined,
+  notify: (text: string) => void,
 ): Promise<void> {
-  const unusedFields = new UnusedFields(plan);
   const { resumedAfter, byte: resumedByte } = importProgress;
   let index = 0;
   for await (const records of batches) {
     for (const record of records) {
-      // A valid record has `value` and `json`. An unparsable one has only its `text` and a problem.
-      const { line, endByte } = record;
       // A leased record is a key that had a lease in an etcd dump.
       const isLeased = 'value' in record && record.isLeased === true;
-      if (isLeased) importProgress.leasedInAllRuns++;
-      if ('value' in record)
-        for (const text of unusedFields.inspect(record.value)) warn(`${text}. ${REIMPORT_WARNING}`);
+      const entry = toImportEntry(plan, record);
+      check?.inspect(record, entry.ok ? entry : undefined, notify);
       if (index < resumedAfter) {
         // Skip the records of earlier runs, and check that the last of them ends at the saved
         // offset. An earlier release may have split the same file into different records.
         index++;
-        if (index === resumedAfter && endByte !== resumedByte)
+        if (index === resumedAfter && record.endByte !== resumedByte)
           throw resumeMismatchError(resumedAfter);
         continue;
       }
       while (index - importProgress.records >= MAX_RECORDS_AHEAD) await pump.waitForPut();
-      const text = 'json' in record ? record.json : record.text;
-      importProgress.recordStarted(index, { line, endByte, text });
-      const entry = toImportEntry(plan, record);
+      importProgress.recordStarted(index, record);
       if (entry.ok && isSkippedByLeasePlan(plan.leases, isLeased)) {
         importProgress.recordSkipped(index);
       } else if (entry.ok) {
-        // Remember the key, to report keys that occur more than once.
-        importProgress.duplicates.add(entry.key, line);
         // If the pump is full, `offer` starts no put and returns a promise. Wait, and offer again.
         const offer = () => pump.offer(index, entry.key, entry.value, entry.expiry);
         let capacityFreed = offer();
@@ -211,16 +172,17 @@ async function pumpRecords(
           capacityFreed = offer();
         }
       } else {
-        // If even the first record is unusable, an option may be missing, which `suggestOption`
-        // names.
+        // If even the first record is unusable, an option may be missing. Its advice replaces the
+        // reason's own, which follows a semicolon.
         const advice = index === 0 ? suggestOption?.() : undefined;
-        importProgress.recordRejected(index, advice ? `${entry.reason}. ${advice}` : entry.reason);
+        const reason = advice ? `${entry.reason.split(';')[0]}. ${advice}` : entry.reason;
+        importProgress.recordRejected(index, reason);
       }
       index++;
     }
   }
-  // `end` warns or throws if a named expiry field was in no record.
-  if (index > 0) for (const text of unusedFields.end()) warn(text);
+  check?.end(notify, suggestOption);
+  if (index < resumedAfter) throw resumeMismatchError(resumedAfter);
 }
 
 function resumeMismatchError(records: number): CommandFailure {

@@ -13,35 +13,29 @@ import {
   computeRatePerSecond,
 } from '../../output/format.js';
 import { EXIT, usageError, markIfPartial } from '../../output/failure.js';
-import { FOREIGN_STORES } from '../../input/foreign-export.js';
 import { openInput } from '../../input/input.js';
 import { listRequiredFields, describeImportPlan, type ImportPlan } from './import-entry.js';
 import { ImportProgress, formatRejections } from './import-progress.js';
-import { checkExpiryFields, runImport } from './import-run.js';
+import { checkFile, ImportCheck, type CheckOptions } from './import-check.js';
+import { runImport } from './import-run.js';
 import { parseKeyTemplate } from './key-template.js';
-import {
-  createAddTtlTarget,
-  buildLeasePlan,
-  formatLeaseWarning,
-  type LeaseOptions,
-} from './leased-keys.js';
+import { createAddTtlTarget, buildLeasePlan, type LeaseOptions } from './leased-keys.js';
 import { note, printFields, type Format } from '../../output/output.js';
 import { dryRunOption, Preview, MAX_DRY_RUN_CONCURRENCY } from '../../output/preview.js';
 import { createPreviewTarget } from './import-preview.js';
 import { createExpiryFieldParser, type ExpiryField } from './record-expiry.js';
-import { RECORD_FORMATS } from '../../input/record-reader.js';
+import { FOREIGN_STORES, RECORD_FORMATS } from '../../input/record-source.js';
 import {
   buildSourceOptions,
   describeInputOptions,
-  parseColumns,
   parseSeparator,
   type InputOptions,
 } from './input-options.js';
-import { identifyInput } from './resume-point.js';
+import { identifyInput, requireUnchanged } from './resume-point.js';
 import { durationOption, encodingOption, ttlArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-interface ImportOptions extends LeaseOptions, InputOptions {
+interface ImportOptions extends LeaseOptions, InputOptions, CheckOptions {
   readonly key?: string;
   readonly value?: string;
   readonly concurrency: number;
@@ -79,10 +73,13 @@ export function importCommand(): KvCommand {
     .option(
       '--columns <names>',
       'the column names of a CSV file that has no header, separated by commas',
-      parseColumns,
     )
     .option('--pad-rows', 'accept CSV rows that omit their last cells, and store those as empty')
     .option('--array <field>', 'import the elements of this array inside a JSON object')
+    .option(
+      '--keyed-by <field>',
+      "import the members of a JSON object; --key gets each member's name as this field",
+    )
     .choice(
       '--from <store>',
       'import the output of "etcdctl get -w json" or "consul kv export"; use etcd-keys if it has no values',
@@ -111,6 +108,13 @@ export function importCommand(): KvCommand {
       "read each record's expiry time from this field: ISO 8601, or a Unix timestamp if you add a unit",
       createExpiryFieldParser('expires'),
     )
+    .option('--allow-duplicates', 'if records have the same key, keep only the last one')
+    .option('--allow-empty-fields', 'accept records in which a field of --key is empty')
+    .option(
+      '--literal-braces',
+      'accept {{name}} in --key as text, although records have that field',
+    )
+    .option('--ignore-expiry', 'store keys without the lease or the unused expiry field they have')
     .addOption(dryRunOption())
     .option('--rejects <file>', 'write rejected records to this file, as JSON lines')
     .option('--resume-file <file>', 'checkpoint file (default: FILE.quorate-resume)')
@@ -119,14 +123,17 @@ export function importCommand(): KvCommand {
       `
 In --key, {name} inserts a field, {place.name} a nested field, and {{ a literal brace. So {{{name}}}
 puts a field in braces, as a key group needs. The value is the whole record as JSON. A record is
-rejected if a key field is missing; an empty field causes a warning. If two records have the same
-key, the later one wins.
+rejected if a key field is missing.
+
+The import stops at two records with the same key, an empty key field, an expiry or a lease that
+would be lost, and an unclosed quote or JSON value. A file is checked before anything is stored. A
+pipe stops at the fault, and the error says how many records were stored.
 
 Without --key, records must be in export format: {"key": ..., "value": ...}, optionally with
 "expiresAt" or "ttl": "30s". Expired records are counted but not stored, and -1 means no expiry.
 Each unused field causes one warning, even with --dry-run.
 
-The format, separator and encoding are detected from the start of the file. If they are ambiguous,
+The format and separator are detected from the start of the file. If they are ambiguous,
 nothing is stored and the error says which option to pass. The CSV header is the first line that
 contains all fields of --key; any title lines above it are skipped.
 
@@ -139,6 +146,7 @@ Examples:
   kvctl import users.csv --key 'user/{id}' --value email
   kvctl import orders.csv --key 'order/{{{customer}}}/{id}' --columns id,customer,total
   kvctl import response.json --key 'user/{id}' --array data.users
+  kvctl import users-by-id.json --key 'user/{id}' --keyed-by id
   kvctl import sessions.jsonl --key 'session/{id}' --ttl 12h
   kvctl import kunden.csv --key 'customer/{Nr}' --encoding windows-1252
   kvctl import tokens.csv --key 'token/{id}' --expires-field expiration:s --dry-run
@@ -146,14 +154,14 @@ Examples:
     )
     .run(async (settings, file: string | undefined, options: ImportOptions) => {
       const plan = buildImportPlan(options);
-      const source = buildSourceOptions(options, listRequiredFields(plan));
+      const source = await buildSourceOptions(options, listRequiredFields(plan));
       const input = openInput(file, 'name a file to import, or pipe one in');
       const preview = options.dryRun && new Preview(settings.output);
       const defaultResumeFile = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
       const resumeFile = options.resumeFile ?? defaultResumeFile;
       const progress = new ImportProgress({
         input: identifyInput(input.path, input.stats),
-        plan: describeImportPlan(plan) + describeInputOptions(options),
+        plan: describeImportPlan(plan) + describeInputOptions(source),
         resumeFile,
         rejectsFile: options.rejects,
         isDryRun: options.dryRun === true,
@@ -172,15 +180,25 @@ Examples:
         options.concurrency,
         readsKeys ? MAX_DRY_RUN_CONCURRENCY : Infinity,
       );
+      using check = new ImportCheck(plan, options);
       try {
-        // Fails before anything is stored if --ttl-field or --expires-field is misspelled.
-        await checkExpiryFields(input, plan, source);
-        await withKv(settings, (kv) => {
+        await withKv(settings, async (kv) => {
+          const isFile = input.stats !== undefined;
+          if (isFile) await checkFile(input.path, source, plan, check);
           // The target receives the puts. A dry run only lists them, and --only-leased only adds a
           // TTL to keys that are unchanged since an earlier import.
           const defaultTarget = preview ? createPreviewTarget(kv, preview) : kv;
           const target = options.onlyLeased ? createAddTtlTarget(kv, preview) : defaultTarget;
-          return runImport(target, input, plan, { source, concurrency, giveUpMs }, progress);
+          const hasUniqueKeys = !options.allowDuplicates;
+          const run = {
+            source,
+            concurrency,
+            giveUpMs,
+            hasUniqueKeys,
+            check: isFile ? undefined : check,
+          };
+          await runImport(target, input, plan, run, progress);
+          requireUnchanged(input);
         });
       } catch (error) {
         if (!preview) notePartialProgress(progress, resumeFile, error);
@@ -192,10 +210,7 @@ Examples:
       if (preview && progress.expiredThisRun > 0)
         note(`It would skip ${formatItems(progress.expiredThisRun, 'expired record')}.`);
       if (preview) await preview.end();
-      else await printReport(settings.output, progress, performance.now() - startedAtMs);
-      const leasedKeysNeverExpire = plan.leases === undefined && plan.ttlMs === undefined;
-      if (progress.leasedInAllRuns > 0 && leasedKeysNeverExpire)
-        note(formatLeaseWarning(progress.leasedInAllRuns, preview !== undefined));
+      else await printReport(settings.output, progress, check, performance.now() - startedAtMs);
       if (progress.rejectedInAllRuns > 0) process.exitCode = EXIT.error;
     });
 }
@@ -212,7 +227,7 @@ function buildImportPlan(options: ImportOptions): ImportPlan {
       '--ttl-field and --expires-field cannot be combined with --from, whose records have no expiry',
     );
   return {
-    key: key === undefined ? undefined : parseKeyTemplate(key, warn),
+    key: key === undefined ? undefined : parseKeyTemplate(key),
     valueField: value?.split('.'),
     ttlMs: ttl,
     expiryFields,
@@ -252,12 +267,12 @@ function notePartialProgress(
     );
   } else if (progress.storedThisRun > 0) {
     const couldResume = resumeFile === undefined && !(error instanceof UnreadableInputError);
-    const resumeHint = couldResume
+    const hint = couldResume
       ? ' With --resume-file, the next import could continue after an interruption.'
-      : '';
-    note(`Stored before the error: ${formatItems(progress.storedThisRun, 'record')}.${resumeHint}`);
+      : ` ${REIMPORT_WARNING}`;
+    note(`Stored before the error: ${formatItems(progress.storedThisRun, 'record')}.${hint}`);
   } else if (error instanceof UnreadableInputError && !progress.mayHaveWritten) {
-    note('Nothing was stored.');
+    note(`Nothing ${progress.resumedAfter > 0 ? 'more ' : ''}was stored.`);
   }
 }
 
@@ -265,23 +280,21 @@ function notePartialProgress(
  * Prints the final report, which is documented in cli/README.md. `rejected` includes the runs that
  * this one resumes.
  */
-function printReport(format: Format, progress: ImportProgress, durationMs: number): Promise<void> {
-  const {
-    storedThisRun,
-    rejectedInAllRuns,
-    expiredThisRun,
-    skippedThisRun,
-    duplicates,
-    resumedAfter,
-  } = progress;
+function printReport(
+  format: Format,
+  progress: ImportProgress,
+  { duplicates, mayHaveMoreDuplicates }: ImportCheck,
+  durationMs: number,
+): Promise<void> {
+  const { storedThisRun, rejectedInAllRuns, expiredThisRun, skippedThisRun, resumedAfter } =
+    progress;
   const view = {
     stored: storedThisRun,
     rejected: rejectedInAllRuns,
     expired: expiredThisRun,
     skipped: skippedThisRun,
-    duplicates: duplicates.count,
-    // Only a limited number of keys is remembered, so there may be uncounted duplicates.
-    duplicatesAreMore: duplicates.isFull,
+    duplicates,
+    duplicatesAreMore: mayHaveMoreDuplicates,
     resumedAfter,
     durationMs: Math.round(durationMs),
     perSecond: computeRatePerSecond(storedThisRun, durationMs),
@@ -291,7 +304,7 @@ function printReport(format: Format, progress: ImportProgress, durationMs: numbe
     rejected: formatCount(rejectedInAllRuns),
     ...(expiredThisRun > 0 && { 'had expired': formatCount(expiredThisRun) }),
     ...(skippedThisRun > 0 && { skipped: formatCount(skippedThisRun) }),
-    'duplicate keys': `${duplicates.isFull ? 'at least ' : ''}${formatCount(duplicates.count)}`,
+    'duplicate keys': `${mayHaveMoreDuplicates ? 'at least ' : ''}${formatCount(duplicates)}`,
     'resumed after': formatCount(resumedAfter),
     took: formatDuration(view.durationMs),
     rate: `${formatCount(view.perSecond)}/s`,
@@ -300,7 +313,7 @@ function printReport(format: Format, progress: ImportProgress, durationMs: numbe
 }
 
 function noteProblems(
-  { rejectedInAllRuns, firstRejections, duplicates }: ImportProgress,
+  { rejectedInAllRuns, firstRejections }: ImportProgress,
   { rejects: file, dryRun }: ImportOptions,
 ): void {
   for (const line of formatRejections(firstRejections)) note(printable(line));
@@ -310,10 +323,5 @@ function noteProblems(
         ? `To write all of them to a file, use --rejects FILE${dryRun ? ' without --dry-run' : ''}`
         : `All of them are in ${file}`;
     note(`${formatCount(rejectedInAllRuns)} records were rejected. ${where}.`);
-  }
-  for (const { line, key } of duplicates.examples) {
-    note(
-      `duplicate: line ${line}: an earlier record has the key ${key} too; the later record wins`,
-    );
   }
 }

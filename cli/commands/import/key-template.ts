@@ -1,7 +1,7 @@
 // Parses the template of `kvctl import --key`, and builds each record's key by filling in the
 // record's fields.
 
-import { normalizeName } from '../../input/csv-header.js';
+import { normalizeName } from '../../input/input-record.js';
 import { usageError } from '../../output/failure.js';
 import {
   findAtPath,
@@ -20,24 +20,19 @@ export interface KeyTemplate {
   readonly texts: readonly string[];
   /** Each field is a path of names: `{place.name}` is the field `name` of the field `place`. */
   readonly fields: readonly (readonly string[])[];
-  /** Warns, once per field, that an empty field went into `key`. */
-  onEmptyField(field: string, key: string): void;
-  /**
-   * Warns if a text in literal braces is the name of a field. `{{customer}}` is then probably a
-   * mistake for `{{{customer}}}`. Only the first record is examined, because every record has the
-   * fields that were meant for the key.
-   */
-  onKey(record: unknown, key: string): void;
+  /** The texts in literal braces, such as `id` for `{{id}}`. */
+  readonly literals: readonly string[];
 }
 
 export type RenderedKey =
-  { readonly ok: true; readonly key: string } | { readonly ok: false; readonly reason: string };
+  | { readonly ok: true; readonly key: string; readonly emptyField?: string | undefined }
+  | { readonly ok: false; readonly reason: string };
 
 /**
  * Parses a template. `{{` and `}}` are literal braces. Refuses a lone brace, an empty field name,
  * and a template without fields.
  */
-export function parseKeyTemplate(source: string, warn?: (line: string) => void): KeyTemplate {
+export function parseKeyTemplate(source: string): KeyTemplate {
   const texts: string[] = [''];
   const fields: string[][] = [];
   // The alternatives are an escaped brace, a {field}, a lone brace, and literal text.
@@ -62,34 +57,25 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
       "Example: --key 'city/{country}/{name}'. To put a field in literal braces, write {{{name}}}.",
     );
   }
-  const warnedFields = new Set<string>();
-  const onEmptyField = (field: string, key: string): void => {
-    if (warnedFields.has(field)) return;
-    warnedFields.add(field);
-    warn?.(`field "${field}" is empty in some records, which get keys like ${JSON.stringify(key)}`);
-  };
-  let isFirstRecord = true;
-  const onKey = (record: unknown, key: string): void => {
-    if (!isFirstRecord) return;
-    isFirstRecord = false;
-    const literals = texts.flatMap((text) => text.match(/(?<=\{)[^{}]+(?=\})/g) ?? []);
-    for (const name of new Set(literals)) {
-      const field = findFieldLike(record, name);
-      if (field === undefined) continue;
-      warn?.(
-        `--key: {{${name}}} is the literal text {${name}}, not the field "${field}", so records get keys like ${JSON.stringify(key)}. To put the field in braces, write {{{${field}}}}. Another import does not remove the keys of this one.`,
-      );
-    }
-  };
-  return { source, texts, fields, onEmptyField, onKey };
+  const literals = texts.flatMap((text) => text.match(/(?<=\{)[^{}]+(?=\})/g) ?? []);
+  return { source, texts, fields, literals };
 }
 
-/** Returns the record's spelling of a field name, ignoring case and spaces as a CSV header does. */
-function findFieldLike(record: unknown, name: string): string | undefined {
-  if (fieldOf(record, name.split('.')) !== undefined) return name;
-  return Object.keys(record as object).find(
-    (field) => normalizeName(field) === normalizeName(name),
-  );
+/**
+ * Finds a text in literal braces that names a field of the record, ignoring case and spaces as a CSV
+ * header does. `{{customer}}` is then probably a mistake for `{{{customer}}}`.
+ */
+export function findLiteralField(
+  { literals }: KeyTemplate,
+  record: unknown,
+): { readonly name: string; readonly field: string } | undefined {
+  for (const name of literals) {
+    const isLike = (other: string) => normalizeName(other) === normalizeName(name);
+    const isExact = fieldOf(record, name.split('.')) !== undefined;
+    const field = isExact ? name : Object.keys(record as object).find(isLike);
+    if (field !== undefined) return { name, field };
+  }
+  return undefined;
 }
 
 /**
@@ -99,7 +85,7 @@ function findFieldLike(record: unknown, name: string): string | undefined {
  */
 export function renderKey(template: KeyTemplate, record: unknown, json: string): RenderedKey {
   let key = template.texts[0] as string;
-  let emptyFields: string[] | undefined;
+  let emptyField: string | undefined;
   for (let index = 0; index < template.fields.length; index++) {
     const path = template.fields[index] as readonly string[];
     const value = fieldOf(record, path);
@@ -119,12 +105,10 @@ export function renderKey(template: KeyTemplate, record: unknown, json: string):
         : typeof value === 'number' && mayLoseDigits(json)
           ? formatKeyNumber(value, findFieldText(json, path) ?? '')
           : JSON.stringify(value);
-    if (text === '') (emptyFields ??= []).push(path.join('.'));
+    if (text === '') emptyField ??= path.join('.');
     key += text + (template.texts[index + 1] as string);
   }
-  if (emptyFields !== undefined) for (const field of emptyFields) template.onEmptyField(field, key);
-  template.onKey(record, key);
-  return { ok: true, key };
+  return { ok: true, key, emptyField };
 }
 
 /** Returns the value at `path` in a record, or undefined if there is none. */

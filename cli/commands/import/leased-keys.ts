@@ -4,16 +4,15 @@
 
 import type { Kv } from '../../../src/index.js';
 import { usageError } from '../../output/failure.js';
-import { formatItems } from '../../output/format.js';
 import type { Preview } from '../../output/preview.js';
-import type { ForeignStore } from '../../input/foreign-export.js';
+import type { ForeignStore } from '../../input/record-source.js';
 import { SKIPPED, type PutTarget } from './import-pump.js';
 
 /** How an import treats leased keys: it skips them, or stores them with a TTL. */
 export type LeasePlan =
   | { readonly kind: 'skip' }
   /**
-   * `expire-only` (`--only-leased`) adds the TTL after an earlier import that had no lease options.
+   * `expire-only` (`--only-leased`) adds the TTL after an import that made the keys permanent.
    * It changes no value, and no other key.
    */
   | { readonly kind: 'expire' | 'expire-only'; readonly ttlMs: number };
@@ -32,7 +31,7 @@ export interface LeaseOptions {
 export function buildLeasePlan(options: LeaseOptions): LeasePlan | undefined {
   const { from, ttl, leaseTtl, skipLeased, onlyLeased } = options;
   if (onlyLeased && (leaseTtl === undefined || ttl !== undefined))
-    throw usageError('--only-leased requires --lease-ttl, and cannot be combined with --ttl');
+    throw usageError('--only-leased requires --lease-ttl, and excludes --ttl');
   if (leaseTtl === undefined && !skipLeased) return undefined;
   if (from === undefined || from === 'consul')
     throw usageError('--lease-ttl and --skip-leased require --from etcd');
@@ -54,19 +53,6 @@ export function describeLeasePlan(plan: LeasePlan | undefined): string {
  */
 export function isSkippedByLeasePlan(plan: LeasePlan | undefined, isLeased: boolean): boolean {
   return plan?.kind === (isLeased ? 'skip' : 'expire-only');
-}
-
-/**
- * Explains how to make the leased keys expire. After a real import the keys exist, and applications
- * may have changed them, so neither skipping them nor importing all keys again is right.
- */
-export function formatLeaseWarning(leasedKeys: number, isDryRun: boolean): string {
-  const keys = `warning: ${formatItems(leasedKeys, 'key')} had a lease in etcd, and will not expire here.`;
-  const firstImport =
-    '--lease-ttl 10m to expire only such keys, or --skip-leased to leave them out';
-  return isDryRun
-    ? `${keys} Give ${firstImport}.`
-    : `${keys} To expire only those, repeat the command with --lease-ttl 10m --only-leased, which skips all other keys and any that have changed since the import. For a first import, give ${firstImport}.`;
 }
 
 /**

@@ -1,11 +1,12 @@
 // Reads and writes the resume point of `kvctl import`: a checkpoint file that records how much of
 // the input is finished, so that an interrupted import can continue from there.
 
-import type { Stats } from 'node:fs';
+import { statSync, type Stats } from 'node:fs';
 import * as v from 'valibot';
 import { refusalError, type CommandFailure } from '../../output/failure.js';
 import { replaceCheckpointSync } from '../../output/output-file.js';
 import { readFileIfExists } from '../../process/system.js';
+import type { Input } from '../../input/input.js';
 import { REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
 
 const count = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -34,6 +35,17 @@ export type InputIdentity = ResumePoint['input'];
 
 export function identifyInput(path: string, stats: Stats | undefined): InputIdentity {
   return { path, bytes: stats?.size ?? 0, modifiedMs: Math.floor(stats?.mtimeMs ?? 0) };
+}
+
+/** Throws if the file was written to since it was opened: what was stored may not be checked. */
+export function requireUnchanged({ path, stats }: Input): void {
+  const now = stats && statSync(path, { throwIfNoEntry: false });
+  if (now === undefined || (now.size === stats?.size && now.mtimeMs === stats.mtimeMs)) return;
+  throw refusalError(
+    'IMPORT_REFUSED',
+    `${path} changed during the import, so records may be missing`,
+    'Wait until the file is complete, and run the same command again.',
+  );
 }
 
 /**

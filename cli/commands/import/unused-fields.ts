@@ -3,12 +3,7 @@ import { printable } from '../../output/byte-text.js';
 import { UnreadableInputError, REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
 import { parseBase64Mark, listUsedFields, type ImportPlan } from './import-entry.js';
 import { fieldOf } from './key-template.js';
-import {
-  isFieldPresent,
-  suggestExpiryOption,
-  formatExpiryOption,
-  type ExpiryField,
-} from './record-expiry.js';
+import { isFieldPresent, formatExpiryOption, type ExpiryField } from './record-expiry.js';
 
 /**
  * Field names may themselves be data, such as user ids, so that every record has new ones. These
@@ -18,14 +13,21 @@ const MAX_REPORTED_FIELDS = 100;
 const MAX_KNOWN_FIELDS = 10_000;
 /** A word in a field's name that suggests an expiry, such as `ttl`, `pttl` or `expires`. */
 const EXPIRY_WORD = /^(?:p?ttl\w*|p?expir\w*|exp|lifetime|until)$/;
+/** Every name with such a word matches this faster test. */
+const EXPIRY_HINT = /ttl|exp|lifetime|until/i;
 
 type Fields = Readonly<Record<string, unknown>>;
 
+/** A field of a record, with its value. */
+interface FoundField {
+  readonly path: readonly string[];
+  readonly value: unknown;
+}
+
 /**
- * Warns about the fields of input records that `kvctl import` ignores. The import calls
- * {@link inspect} for each record, which reports each such field once, with the option that would
- * use it. After the last record, {@link end} detects if `--ttl-field` or `--expires-field` names a
- * field that no record has.
+ * Finds the fields of input records that `kvctl import` ignores. {@link inspect} reports each field
+ * that is not stored once, and {@link findExpiry} finds one that may hold an expiry. After the last
+ * record, {@link end} detects if `--ttl-field` or `--expires-field` names a field that none has.
  */
 export class UnusedFields {
   /** The dotted names of the fields that the import reads, for the key, value or expiry. */
@@ -39,8 +41,6 @@ export class UnusedFields {
   /** Whether the whole record is stored as the value, so that no field is lost. */
   readonly #storesWholeRecord: boolean;
   #reportedCount = 0;
-  /** Whether some ignored field looks like an expiry. */
-  #hasUnusedExpiry = false;
 
   /**
    * `plan` holds the import's options: `key` is the template of `--key`, `valueField` is the field
@@ -62,23 +62,18 @@ export class UnusedFields {
   inspect(record: unknown): string[] {
     for (const field of this.#unseenExpiryFields)
       if (fieldOf(record, field.path) !== undefined) this.#unseenExpiryFields.delete(field);
-    if (this.#reportedCount > MAX_REPORTED_FIELDS) return [];
+    if (this.#storesWholeRecord || this.#reportedCount > MAX_REPORTED_FIELDS) return [];
     const warnings: string[] = [];
     const droppedFields: string[] = [];
     for (const name of this.#findNewFields(record, '')) {
       const value = fieldOf(record, name.split('.'));
       if (this.#knownFields.size < MAX_KNOWN_FIELDS) this.#knownFields.add(name);
       if (this.#isAlias(record, name, value) || isExportMetadata(record, name)) continue;
-      const isExpiry = looksLikeExpiry(name, value);
-      this.#hasUnusedExpiry ||= isExpiry;
-      // The field is stored with the rest of the record. Only an ignored expiry deserves a warning.
-      if (!isExpiry && this.#storesWholeRecord) continue;
       this.#reportedCount++;
       if (this.#reportedCount > MAX_REPORTED_FIELDS) break;
       // Remember a reported field even beyond `MAX_KNOWN_FIELDS`, so that it is reported only once.
       this.#knownFields.add(name);
-      if (isExpiry) warnings.push(formatExpiryWarning(name, value));
-      else droppedFields.push(name);
+      droppedFields.push(name);
     }
     if (droppedFields.length > 0) warnings.push(this.#formatDroppedWarning(droppedFields));
     if (this.#reportedCount > MAX_REPORTED_FIELDS)
@@ -86,9 +81,19 @@ export class UnusedFields {
     return warnings.map(printable);
   }
 
-  /** Whether every expiry field that an option names has appeared in some record. */
-  get hasSeenExpiryFields(): boolean {
-    return this.#unseenExpiryFields.size === 0;
+  /** Returns an unused field of the record whose name and value suggest an expiry. */
+  findExpiry(record: unknown, parent = ''): FoundField | undefined {
+    if (typeof record !== 'object' || Array.isArray(record)) return undefined;
+    for (const fieldName in record) {
+      const name = parent + fieldName;
+      const isParent = this.#parentFields.has(name);
+      if (!isParent && !EXPIRY_HINT.test(name)) continue;
+      const value = (record as Fields)[fieldName];
+      const found = isParent ? this.findExpiry(value, `${name}.`) : asExpiry(name, value);
+      if (found === undefined || this.#usedFields.includes(name)) continue;
+      if (!this.#isAlias(record, name, value)) return found;
+    }
+    return undefined;
   }
 
   /**
@@ -96,18 +101,17 @@ export class UnusedFields {
    * a field that no record has, because a misspelled name would make records permanent. If that is
    * harmless, returns a warning instead.
    */
-  end(): string[] {
+  end(suggestOption?: () => string | undefined): string[] {
     const lines = [...this.#unseenExpiryFields].map(
       (field) => `${formatExpiryOption(field)}: no record has that field`,
     );
-    // A missing field is harmless if the other expiry option found its field, and no ignored field
-    // looks like the intended one.
-    const hasSeenSomeExpiryField = lines.length !== this.plan.expiryFields?.length;
-    const isHarmless = hasSeenSomeExpiryField && !this.#hasUnusedExpiry;
+    // A missing field is harmless if the other expiry option found its field.
+    const isHarmless = lines.length !== this.plan.expiryFields?.length;
     if (lines.length === 0 || isHarmless) return lines;
     throw new UnreadableInputError(
       lines.join('; '),
-      `Correct the name, or leave the option out, and import again. Until then, the option sets no expiry on any record. ${REIMPORT_WARNING}`,
+      suggestOption?.() ??
+        `Correct the name, or leave the option out, and import again. Until then, the option sets no expiry on any record. ${REIMPORT_WARNING}`,
     );
   }
 
@@ -143,15 +147,19 @@ export class UnusedFields {
   }
 }
 
-function looksLikeExpiry(name: string, value: unknown): boolean {
+/** An expiry has a digit, and is not -1, which means none. */
+function asExpiry(name: string, value: unknown): FoundField | undefined {
   const words = name.replaceAll(/([a-z])([A-Z])/g, '$1 $2').toLowerCase();
-  const isScalar = typeof value === 'string' || typeof value === 'number';
-  return isScalar && words.split(/[^a-z]+/).some((word) => EXPIRY_WORD.test(word));
-}
-
-function formatExpiryWarning(name: string, value: unknown): string {
-  const option = suggestExpiryOption(name.split('.'), value);
-  return `the field "${name}" is not used, so it does not set an expiry. To use it, pass ${option}`;
+  if (!words.split(/[^a-z]+/).some((word) => EXPIRY_WORD.test(word))) return undefined;
+  const path = name.split('.');
+  // MongoDB and DynamoDB wrap a value in its type, as in {"$date": ...} and {"N": ...}.
+  let inner = value;
+  while (typeof inner === 'object' && inner !== null && Object.keys(inner).length === 1) {
+    path.push(Object.keys(inner)[0] as string);
+    [inner] = Object.values(inner) as unknown[];
+  }
+  const text = typeof inner === 'string' || typeof inner === 'number' ? String(inner) : '';
+  return /\d/.test(text) && Number(text) !== -1 ? { path, value: inner } : undefined;
 }
 
 /**

@@ -19,7 +19,7 @@ import {
 } from '../../output/preview.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { note, writeData } from '../../output/output.js';
-import type { InputRecord } from '../../input/record-assembler.js';
+import type { InputRecord } from '../../input/input-record.js';
 import { encodingOption, type Settings } from '../../options/settings.js';
 import { requireKvError, EXIT, markIfPartial } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';

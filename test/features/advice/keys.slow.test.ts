@@ -81,9 +81,11 @@ describe('an import from etcd', () => {
     '/service/web': '10.0.0.1',
   };
 
-  test('advises options that expire only the leased keys, and undo no later write', async () => {
-    const text = await succeed(IMPORT);
-    const repair = `${IMPORT} ${adviceIn(text, /command with (--[^,.]+)/)}`;
+  test('can keep the leased keys forever, and expire only those later, which undoes no later write', async () => {
+    const { text } = await run(IMPORT);
+    await succeed(`${IMPORT} ${adviceIn(text, /(\S+) to keep them forever/)}`);
+    expect([await contentsOf(kv), await readTtls()]).toEqual([{ ...PERMANENT, ...LEASED }, {}]);
+    const repair = `${IMPORT} --lease-ttl 10m --only-leased`;
     await putAll({ '/config/a': 'changed', '/service/db': 'moved' });
     await kv.put('/service/api', LEASED['/service/api'], { ttlMs: 900_000 });
     await Promise.all(['/config/b', '/lock/x'].map((key) => kv.delete(key)));
@@ -93,8 +95,7 @@ describe('an import from etcd', () => {
       /^overwrite\t\/service\/web\n[A-Z]/,
     );
     expect(await readTtls()).toEqual({ '/service/api': 900 });
-    // Of the eight keys in the export, only /service/web is leased and unchanged. The advised
-    // --lease-ttl is 10 minutes.
+    // Of the eight keys in the export, only /service/web is leased and unchanged.
     expect(await succeed(repair)).toMatch(/stored +1\n.*skipped +7\n/s);
     expect(await contentsOf(kv)).toEqual(before);
     expect(await readTtls()).toEqual({ '/service/api': 900, '/service/web': 600 });
@@ -104,12 +105,15 @@ describe('an import from etcd', () => {
     // The advised option, and the keys and the TTLs that the import then leaves.
     [/--lease-ttl \w+/, { ...PERMANENT, ...LEASED }, withTtl(LEASED, 600)],
     [/--skip-leased/, PERMANENT, {}],
-  ])('advises %s in a dry run, which keeps the permanent keys', async (option, keys, expiring) => {
-    const text = await succeed(`${IMPORT} --dry-run`);
-    expect(text).not.toContain('--only-leased');
-    expect(await succeed(`${IMPORT} ${adviceIn(text, option)}`)).not.toContain('warning');
-    expect([await contentsOf(kv), await readTtls()]).toEqual([keys, expiring]);
-  });
+  ])(
+    'stores nothing, and advises %s to expire only the leased keys or none',
+    async (option, keys, expiring) => {
+      const { code, text } = await run(IMPORT);
+      expect([code, await contentsOf(kv)]).toEqual([1, {}]);
+      expect(await succeed(`${IMPORT} ${adviceIn(text, option)}`)).not.toContain('warning');
+      expect([await contentsOf(kv), await readTtls()]).toEqual([keys, expiring]);
+    },
+  );
 
   test.each([
     [
@@ -128,7 +132,7 @@ describe('an import from etcd', () => {
     expect(text).not.toContain('not expire');
     expect(await readTtls()).toEqual(expiring);
     await succeed(
-      `${IMPORT} ${options.replace(`${adviceIn(text, /again without (--ttl)/)} 1h`, '')}`,
+      `${IMPORT} ${options.replace(`${adviceIn(text, /again without (--ttl)/)} 1h`, '--ignore-expiry')}`,
     );
     expect(Object.keys(await readTtls()).filter((key) => key in PERMANENT)).toEqual([]);
   });
@@ -172,9 +176,10 @@ describe('an import from another source', () => {
     expect(await contentsOf(kv)).toEqual({ 'app/name': 'hi', 'consul-flags/app/name': '42' });
   });
 
-  test('advises an expiry field that spares permanent keys, and says that it overwrites', async () => {
-    const text = await succeed(REDIS);
-    const option = adviceIn(text, /(--ttl-field \S+).*overwrites/);
+  test('advises an expiry field that spares permanent keys', async () => {
+    const { code, text } = await run(REDIS);
+    expect([code, await contentsOf(kv)]).toEqual([1, {}]);
+    const option = adviceIn(text, /--ttl-field \S+/);
     await succeed(`${REDIS} ${option}`);
     expect([await contentsOf(kv), await readTtls()]).toEqual([
       { stays: 'v', token: 'v' },
@@ -195,7 +200,9 @@ describe('an import from another source', () => {
       '--ttl applies to all keys',
     );
     expect(await readTtls()).toEqual({ stays: 3_600, token: 600 });
-    expect(await succeed(`${REDIS} --ttl 1h`)).toContain('--ttl applies to all keys');
+    expect(await succeed(`${REDIS} --ttl 1h --ignore-expiry`)).toContain(
+      '--ttl applies to all keys',
+    );
     writeJsonLines('plain.jsonl', { id: 1 });
     expect(await succeed("kvctl import plain.jsonl --key '{id}' --ttl 1h")).not.toContain(
       'warning',
@@ -206,6 +213,7 @@ describe('an import from another source', () => {
     ['short.csv', 'id,name\n1\n', /give (--pad-rows)/, '{"id":"1","name":""}'],
     ['bare.csv', '1,Ada\n', /as in (--columns \S+)\./, '{"id":"1","name":"Ada"}'],
     ['page.json', '{"all users": [\n{"id": 1}\n]}', /give (--array .*)/, '{"id":1}'],
+    ['ids.json', '{"1": {"a": 1}, "2": {}}', /give (--keyed-by \w+)/, '{"a":1}'],
   ])('names the option that %s needs', async (name, content, option, value) => {
     writeFileSync(pathOf(name), content);
     const command = `kvctl import ${name} --key 'user/{{{id}}}'`;
@@ -213,7 +221,51 @@ describe('an import from another source', () => {
     await succeed(`${command} ${adviceIn(text, option)} --dry-run`);
     expect([code, await contentsOf(kv)]).toEqual([1, {}]);
     await succeed(`${command} ${adviceIn(text, option)}`);
-    expect(await contentsOf(kv)).toEqual({ 'user/{1}': value });
+    expect(await contentsOf(kv)).toMatchObject({ 'user/{1}': value });
+  });
+
+  test.each([
+    // The template, the second row, which stops the import, and the keys after the advice.
+    ['u/{id}', '1,b,', { 'u/1': 'b' }],
+    ['u/{id}', ',b,', { 'u/1': 'a', 'u/': 'b' }],
+    ['u/{id}', '2,b,60', { 'u/1': 'a', 'u/2': 'b' }],
+    ['{{id}}/{id}', '2,b,', { '{id}/1': 'a', '{id}/2': 'b' }],
+  ])('with %s stops at the row %s, and names the flag that accepts it', async (key, row, keys) => {
+    writeFileSync(pathOf('rows.csv'), `id,name,ttl\n1,a,\n${row}\n`);
+    const command = `kvctl import --key '${key}' --value name`;
+    const { code, text } = await run(`${command} rows.csv`);
+    expect([code, await contentsOf(kv)]).toEqual([1, {}]);
+    expect(text).toContain('Nothing was stored.');
+    expect(await run(`${command} rows.csv --dry-run`)).toMatchObject({ code: 1 });
+
+    const piped = await run(`cat rows.csv | ${command}`);
+    const stored = Object.values(await contentsOf(kv));
+    expect([piped.code, stored]).toEqual([1, key === 'u/{id}' ? ['a'] : []]);
+    expect(piped.text).toMatch(stored.length > 0 ? 'before the error: 1 record.' : 'Nothing was');
+
+    await succeed(`${command} rows.csv ${adviceIn(text, /give (--[a-z-]+)\.$/m)}`);
+    expect([await contentsOf(kv), await readTtls()]).toEqual([keys, {}]);
+  });
+
+  test('keeps the expiries of an export whose keys it renames, with the advised option', async () => {
+    await kv.put('a', 'v', { ttlMs: 600_000 });
+    await succeed('kvctl export renamed.jsonl');
+    const command = "kvctl import renamed.jsonl --key 'new/{key}' --value value";
+    await succeed(
+      `${command} ${adviceIn((await run(command)).text, /give (--expires-field \w+)/)}`,
+    );
+    expect((await kv.getEntry('new/a'))?.expiresAtMs).toBe((await kv.getEntry('a'))?.expiresAtMs);
+  });
+
+  test.each([
+    ['{"id":1}\n{"id":2}\n{"id":1}\n', 'is also that of a record on line 1'],
+    ['{"id":1}\n', 'does not end where the resume file says'],
+  ])('that resumes after two records of a pipe fails for the input %j', async (input, problem) => {
+    const point = { format: 1, plan: '--key {id}', records: 2, byte: 18, rejected: 0 };
+    writeJsonLines('resume', { ...point, input: { path: '-', bytes: 0, modifiedMs: 0 } });
+    writeFileSync(pathOf('piped'), input);
+    const { code, text } = await run("cat piped | kvctl import --key '{id}' --resume-file resume");
+    expect([code, text, await contentsOf(kv)]).toEqual([1, expect.stringContaining(problem), {}]);
   });
 
   test('advises --restart for a resume file that does not fit, and says that it overwrites', async () => {

@@ -2,8 +2,9 @@
 // and `chunkBytes` is the size of the pieces in which the input arrives. `readStoredEntries` gives
 // "KEY = VALUE" for each row, and `readRecordLines` gives "LINE: JSON" or "LINE: PROBLEM".
 
+import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { readInput, readStoredEntries, readRecordLines } from './read-input.js';
+import { readInput, readStoredEntries, readRecordLines, readUntilFault } from './read-input.js';
 
 const key = 'u/{id}';
 
@@ -28,6 +29,8 @@ describe('a CSV file', () => {
     ['line ends of two systems', 'id,name\n1,Ada\r\n2,Bob\r'],
     ['everything in quotes', '"id","name"\n"1","Ada"\n"2","Bob"\n'],
     ['blanks after separators', 'id, name\n1, Ada\n2, "Bob"\n'],
+    ['blanks after closing quotes', 'id,name\n"1" ,"Ada" \n2,Bob\n'],
+    ['semicolons between quotes', '"id";"name"\n"1";"Ada"\n"2";"Bob"\n'],
     ['blanks around columns', ' id | name \n 1  | Ada  \n 2  | Bob  \n'],
     ['separators at the end of lines', 'id,name,,\n1,Ada,,\n2,Bob,,\n'],
     ['separators at the end of rows alone', 'id,name\n1,Ada,\n2,Bob,,\n'],
@@ -70,14 +73,41 @@ describe('a CSV file', () => {
     ]);
   });
 
-  test('loses only one row to a quote that is never closed', async () => {
-    // The unclosed quote is between two blocks of 1,000 valid rows.
-    const text = `id,name\n${rowsFrom(0)}7,"open\n${rowsFrom(2_000)}8,"a ""b"""\n9,""\n`;
-    const records = await readStoredEntries(text, { key, value: 'name', chunkBytes: 5_000 });
-    expect(records).toHaveLength(2_003);
-    expect(records.filter((record) => record.startsWith('rejected'))).toEqual([records[1_000]]);
-    expect(records[1_000]).toContain('a quoted cell has no closing quote');
-    expect(records.slice(-2)).toEqual(['u/8 = a "b"', 'u/9 = ']);
+  test.each([
+    ['the end of the file', ''],
+    ['a quote that opens a later cell', '8,"a b"\n9,c\n'],
+    ['an empty quoted cell', '8,""\n'],
+  ])('stops at a quote that is still open at %s, and names its line', async (_, last) => {
+    const text = `id,name\n0,"a\r\nb"\n\n${rowsFrom(1)}7,"open\n${rowsFrom(2_000)}${last}`;
+    const { before, message } = await readUntilFault(text, { key, chunkBytes: 5_000 });
+    expect(before).toHaveLength(1_001);
+    expect(message).toMatch(/^line 1005: a quoted cell of this row has no closing quote/);
+  });
+
+  test('gives back any cells that were written with quotes, with their lines and offsets', async () => {
+    const cell = fc.string({
+      unit: fc.constantFrom(...'",; \t\r\n\0aü大'.split('')),
+      maxLength: 6,
+    });
+    const rows = fc.array(fc.tuple(cell, cell), { minLength: 1 });
+    const lineBreak = fc.constantFrom('\n', '\r\n', '\r');
+    await fc.assert(
+      fc.asyncProperty(
+        rows,
+        lineBreak,
+        fc.integer({ min: 1, max: 30 }),
+        async (all, end, chunkBytes) => {
+          let text = `id,name${end}`;
+          const expected = all.map(([id, name]) => {
+            const line = text.split(/\r\n|\r|\n/).length;
+            text += [id, name].map((one) => `"${one.replaceAll('"', '""')}"`).join() + end;
+            return { line, endByte: Buffer.byteLength(text), value: { id, name } };
+          });
+          expect((await readInput(text, { key, chunkBytes })).records).toMatchObject(expected);
+        },
+      ),
+      { seed: 1, numRuns: 200 },
+    );
   });
 
   test('rejects a row with too few or too many cells, and names its line', async () => {

@@ -5,7 +5,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { createExportWriter, type ExportPlan } from '../../../cli/commands/import/export-writer.js';
 import { toImportEntry } from '../../../cli/commands/import/import-entry.js';
-import type { RecordFormat } from '../../../cli/input/record-reader.js';
+import type { RecordFormat } from '../../../cli/input/record-source.js';
 import type { Entry } from '../../../src/index.js';
 import { readInput } from './read-input.js';
 
@@ -108,7 +108,7 @@ describe('an export', () => {
           );
           const source = { name: `x.${format}`, key: '{id}', chunkBytes: 1_000 };
           const { records, notes } = await readInput(text, source);
-          expect(records.map((record) => 'json' in record && record.json)).toEqual(values);
+          expect(records.map((record) => 'value' in record && record.toJson())).toEqual(values);
           expect(notes).toEqual([]);
         }),
         { seed: 9, numRuns: 300 },
@@ -132,7 +132,7 @@ describe('an export', () => {
             key: '{id}',
             chunkBytes: 1_000,
           });
-          expect(read.records.map((one) => 'json' in one && one.json)).toEqual(values);
+          expect(read.records.map((one) => 'value' in one && one.toJson())).toEqual(values);
           expect(read.notes).toEqual([]);
         }),
         { seed: 10, numRuns: 200 },

@@ -9,10 +9,7 @@ import { toImportEntry, describeImportPlan } from '../../../cli/commands/import/
 import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
 import { createExpiryFieldParser } from '../../../cli/commands/import/record-expiry.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
-
-function recordOf(json: string) {
-  return { line: 1, endByte: json.length, value: JSON.parse(json) as unknown, json };
-}
+import { recordOf } from './read-input.js';
 
 /** Returns "KEY = VALUE", or the reason why the record is rejected. */
 function formatEntry(entry: ReturnType<typeof toImportEntry>): string {
@@ -28,7 +25,7 @@ describe('an imported record', () => {
   test('is stored as JSON under the key of the template', () => {
     expect(
       formatEntry(toImportEntry({ key, valueField: undefined, ttlMs: undefined }, record)),
-    ).toBe(`u/1.1 = ${record.json}`);
+    ).toBe(`u/1.1 = ${record.text}`);
   });
 
   test('can be stored as one of its fields: text as it is, other values as JSON', () => {

@@ -2,19 +2,13 @@
 // `--ttl-field f:s`, which reads the field `f` as seconds, and `expires` for `--expires-field`. The
 // numbers 1,800,000,000 (seconds) and 1.8e12 (milliseconds) are the Unix time of 2027-01-15T08:00Z.
 
-import { writeFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
 import { toImportEntry, type ImportPlan } from '../../../cli/commands/import/import-entry.js';
 import { formatRejections } from '../../../cli/commands/import/import-progress.js';
-import { checkExpiryFields } from '../../../cli/commands/import/import-run.js';
-import type { SourceOptions } from '../../../cli/input/record-source.js';
 import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
 import { createExpiryFieldParser, readExpiry } from '../../../cli/commands/import/record-expiry.js';
 import { UnusedFields } from '../../../cli/commands/import/unused-fields.js';
-import { openInput } from '../../../cli/input/input.js';
-import { tempFolder } from '../../support/temp-folder.js';
-import { readInput } from './read-input.js';
+import { readInput, recordOf } from './read-input.js';
 
 const [ttl, expires] = [createExpiryFieldParser('ttl'), createExpiryFieldParser('expires')];
 /** An import without --key, whose records have the form of an export. */
@@ -62,9 +56,7 @@ describe('the expiry in a field', () => {
     const plan = { ...WHOLE, ttlMs: 7, expiryFields: [ttl('in.t:s'), expires('at:s')] };
     const records = [{ in: { t: 1 }, at: 2e9 }, { in: { t: -1 }, at: 2e9 }, {}];
     expect(
-      records.map((one) =>
-        toImportEntry(plan, { line: 1, endByte: 0, value: { id: 1, ...one }, json: '' }),
-      ),
+      records.map((one) => toImportEntry(plan, recordOf(JSON.stringify({ id: 1, ...one })))),
     ).toMatchObject(
       [{ ttlMs: 1_000 }, { expiresAtMs: 2e12 }, { ttlMs: 7 }].map((expiry) => ({ expiry })),
     );
@@ -76,23 +68,6 @@ describe('the expiry in a field', () => {
 });
 
 describe('a field that is not used', () => {
-  test.each([
-    ['expiration', 1_800_000_000, '--expires-field expiration:s'],
-    ['expiration_ttl', 600, '--ttl-field expiration_ttl:s'],
-    ['ttl', -1, '--ttl-field ttl:s'],
-    ['ttl', 1_800_000_000, '--expires-field ttl:s'],
-    ['pttl', 600, '--ttl-field pttl:ms'],
-    ['ttlMs', 2_592_000_000, '--ttl-field ttlMs:ms'],
-    ['expiresAtMs', 1.8e12, '--expires-field expiresAtMs:ms'],
-    ['Valid Until', '2027-01-15T08:00Z', "--expires-field 'Valid Until'"],
-  ])(
-    'and looks like an expiry, such as %s with %j, causes one warning that suggests %s',
-    (name, value, option) => {
-      const record = { id: 1, [name]: value };
-      expect(warnings(WHOLE, { id: 0 }, record, record)).toEqual([expect.stringContaining(option)]);
-    },
-  );
-
   test('causes a warning if it is not stored, even if it is nested beside the stored field', () => {
     const record = { id: 1, a: { b: 1, c: 2 }, d: [], empty: null };
     expect(warnings({ ...WHOLE, valueField: ['a', 'b'] }, record, record)).toEqual([
@@ -113,9 +88,9 @@ describe('a field that is not used', () => {
 
   test('causes no warning if the whole record is stored, or if it is a used column in another letter case', async () => {
     expect(warnings(WHOLE, { id: 1, bottles: 2, title: 'x', expired: false })).toEqual([]);
-    const { records } = await readInput('Key,Value,TTL\na,b,5\n');
+    const { records } = await readInput('Key,Value\na,b\n');
     const values = records.map((record) => 'value' in record && record.value);
-    expect(warnings(ENTRIES, ...values)).toEqual([expect.stringContaining('--ttl-field TTL:s')]);
+    expect(warnings(ENTRIES, ...values)).toEqual([]);
   });
 
   test('gets no warning of its own after the first hundred', () => {
@@ -134,26 +109,9 @@ describe('an option whose field no record has', () => {
     expect(() => warnings(misspelt, { id: 1 })).toThrow(MISSING);
   });
 
-  test('is a warning if the other option finds its field, and no expiry is left unused', () => {
+  test('is a warning if the other option finds its field', () => {
     const both = { ...WHOLE, expiryFields: [ttl('tll:s'), expires('at:s')] };
     expect(warnings(both, { id: 1, at: 2e9 })).toEqual([MISSING]);
-    expect(() => warnings(both, { id: 1, at: 2e9 }, { id: 2, ttl: 5 })).toThrow(MISSING);
-  });
-
-  test('fails the check before the import of a file, which passes if even the last record has the field', async () => {
-    const folder = tempFolder();
-    const check = async (text: string): Promise<void> => {
-      const path = join(folder, 'in.jsonl');
-      writeFileSync(path, text);
-      const input = openInput(path, '');
-      const source = { fields: [] as readonly string[] } as SourceOptions;
-      await checkExpiryFields(input, misspelt, source).finally(() => input.chunks.destroy());
-    };
-    // 600 KB, so that the check must read several chunks.
-    const many = `{"id":1,"text":"${'x'.repeat(1_000)}"}\n`.repeat(600);
-    await expect(check(many)).rejects.toThrow(MISSING);
-    await expect(check(`${many}{"id":2,"tll":5}`)).resolves.toBeUndefined();
-    await expect(check('')).resolves.toBeUndefined();
   });
 });
 

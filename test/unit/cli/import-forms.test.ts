@@ -9,19 +9,27 @@ import { describe, expect, test } from 'vitest';
 import {
   buildSourceOptions,
   describeInputOptions,
-  parseColumns,
   type InputOptions,
 } from '../../../cli/commands/import/input-options.js';
-import { suggestArrayOption } from '../../../cli/input/array-finder.js';
-import { readInput, readRecordLines, type ReadOptions } from './read-input.js';
+import { parseColumns } from '../../../cli/input/csv-header.js';
+import { suggestLayout as suggest } from '../../../cli/input/json-stream.js';
+import type { SourceOptions } from '../../../cli/input/record-source.js';
+import {
+  readInput,
+  readRecordLines,
+  readStoredEntries,
+  readUntilFault,
+  type ReadOptions,
+} from './read-input.js';
 
 const key = '{id}';
-const suggest = (text: string) => suggestArrayOption(Buffer.from(text));
 
 /** Returns each record as an object, or as a string with the reason if it is rejected. */
 async function valuesOf(text: string | Uint8Array, options: ReadOptions): Promise<unknown[]> {
   const { records } = await readInput(text, { key, ...options });
-  return records.map((record) => ('json' in record ? JSON.parse(record.json) : record.problem));
+  return records.map((record) =>
+    'value' in record ? JSON.parse(record.toJson()) : record.problem,
+  );
 }
 
 describe('a CSV row that omits its last cells', () => {
@@ -41,19 +49,11 @@ describe('a CSV row that omits its last cells', () => {
   test('is rejected even with --pad-rows if the file is truncated inside it', async () => {
     const [header, row] = ['id,a,b\n', '12,"one\ntwo,2\nthree",'];
     for (let length = 1; length < row.length; length++) {
-      const values = await valuesOf(header + row.slice(0, length), { padRows });
-      expect(new Set(values.map((value) => typeof value))).toEqual(new Set(['string']));
+      const { before } = await readUntilFault(header + row.slice(0, length), { key, padRows });
+      expect(before).toEqual([]);
     }
     expect(await valuesOf(`${header}1,x`, { padRows })).toEqual([
       expect.stringContaining('may be truncated'),
-    ]);
-  });
-
-  test('is rejected even with --pad-rows if it may be the rest of a cell with a stray quote', async () => {
-    expect(await valuesOf('id,a\n1,"a 5" pipe\nof steel"\n2,x\n', { padRows })).toEqual([
-      expect.stringContaining('no closing quote'),
-      expect.stringContaining('correct that first'),
-      { id: '2', a: 'x' },
     ]);
   });
 });
@@ -137,7 +137,7 @@ describe('an array inside a JSON object', () => {
   });
 
   test('has the lines and offsets of the file, also if the file has several such objects', async () => {
-    const text = `\ufeff${TEXT}\n${TEXT}\n`;
+    const text = `${TEXT}\n${TEXT}\n`;
     const { records } = await readInput(text, { key, array });
     const bytes = Buffer.from(text);
     expect(
@@ -157,9 +157,9 @@ describe('an array inside a JSON object', () => {
     ['{"b":[{}],"a":{}}', 'has no array "a"'],
     ['{"a":[]}{"error":"timeout"}', 'has no array "a"'],
     ['{"a":[],"a":[]}', 'twice'],
-    ['{"a":[{}],{"id":2}]}', 'unexpected { outside'],
-    ['{"a":[]},', 'after the end of the object'],
-    ['[{"a":[]}]', 'not a JSON object'],
+    ['{"a":[{}],{"id":2}]}', 'is invalid'],
+    ['{"a":[]},', 'expected { or ['],
+    ['[{"a":[]}]', 'has no array "a"'],
     [`{"b":${'['.repeat(1_000)}`, 'nested more than'],
   ])('is refused if the input is malformed (case %#)', async (text, message) => {
     await expect(readInput(text, { key, array: 'a' })).rejects.toThrow(message);
@@ -171,34 +171,10 @@ describe('an array inside a JSON object', () => {
       /give --array 'a b' or --array c$/,
     );
     expect([suggest('{"tags":["a"]}'), suggest('[{"a":[{}]}]')]).toEqual([undefined, undefined]);
-    for (const options of [{ array: 'users' }, { format: 'json', chunkBytes: 99 } as const])
-      await expect(readInput(TEXT, { key, ...options })).rejects.toMatchObject({
+    for (const options of [{ array: 'users' }, { format: 'json' } as const])
+      await expect(readInput(TEXT, { key, chunkBytes: 99, ...options })).rejects.toMatchObject({
         advice: expect.stringContaining('--array data.users'),
       });
-  });
-
-  test.each(['\n', ' '])(
-    'is skipped with its object if that is too large for a record, and is followed by %j',
-    async (gap) => {
-      // 6 MB exceed the 4.5 MiB that a record on several lines may have.
-      const users = [1, 2, 3, 4, 5, 6].map((id) => ({
-        id,
-        a: 'x'.repeat(1e6),
-        orders: [{ id: 7 }],
-      }));
-      const text = `${JSON.stringify({ users }, null, 2)}${gap}{"id":8}\n{"id":9}\n`;
-      expect(await valuesOf(text, { chunkBytes: 65_536 })).toEqual([
-        expect.stringContaining('does not end within'),
-        { id: 8 },
-        { id: 9 },
-      ]);
-    },
-  );
-
-  test('hides no later record if the object is too large and truncated', async () => {
-    const text = `{"users":[\n${`"${'x'.repeat(1e6)}",\n`.repeat(6)}{"id":8}\n\n{"id":9}\n`;
-    const [, ...later] = await valuesOf(text, { chunkBytes: 65_536 });
-    expect(later).toEqual([{ id: 8 }, { id: 9 }]);
   });
 
   test('is part of one record without --array', async () => {
@@ -206,17 +182,44 @@ describe('an array inside a JSON object', () => {
   });
 });
 
-describe('the options --columns, --pad-rows and --array', () => {
+describe('an object that is keyed by id', () => {
+  const USERS = '{"u1": {"n": 1.10},\n"\\u00fc\\"": {"id": 7, "in": {"u1": {}}}, "": 3}';
+  const STORED = ['u/u1 = {"n":1.10}', 'u/ü" = {"id":7,"in":{"u1":{}}}', 'u/ = 3'];
+  const options = { key: 'u/{id}', keyedBy: 'id' };
+
+  test('gives each member unchanged, under a key with its name', async () => {
+    expect(await readStoredEntries(USERS, options)).toEqual(STORED);
+    const nested = `{"n":3,"data":{"users":${USERS}}}`;
+    expect(await readStoredEntries(nested, { ...options, array: 'data.users' })).toEqual(STORED);
+  });
+
+  test('gives both members that have the same name', async () => {
+    expect(await readStoredEntries('{"a":1,"a":2}', options)).toEqual(['u/a = 1', 'u/a = 2']);
+  });
+
+  test('is named in the advice to use --keyed-by', () => {
+    expect(suggest(USERS)).toMatch(/give --keyed-by id$/);
+    expect(suggest(`{"users":${USERS}}`)).toMatch(/give --array users --keyed-by id$/);
+  });
+
+  test('is not confused with an array', async () => {
+    await expect(readInput('[{"id":1}]', options)).rejects.toThrow('has no object');
+    await expect(readInput(`{"a":${USERS}}`, { key, array: 'a' })).rejects.toThrow('has no array');
+  });
+});
+
+describe('the options --columns, --pad-rows, --array and --keyed-by', () => {
   test.each<InputOptions>([
-    { columns: ['name'] },
-    { columns: ['id'], format: 'json' },
+    { columns: 'name' },
+    { columns: 'id', format: 'json' },
     { padRows: true, array: 'a' },
     { padRows: true, from: 'etcd' },
     { array: 'a', format: 'csv' },
     { array: 'a', separator: ';' },
     { array: 'a', from: 'consul' },
-  ])('are refused in the combination %j', (options) => {
-    expect(() => buildSourceOptions(options, ['id'])).toThrow(/^--/);
+    { keyedBy: 'id', format: 'csv' },
+  ])('are refused in the combination %j', async (options) => {
+    await expect(buildSourceOptions(options, ['id'])).rejects.toThrow(/^--/);
   });
 
   test('accept only distinct column names, which may be quoted', () => {
@@ -225,11 +228,12 @@ describe('the options --columns, --pad-rows and --array', () => {
   });
 
   test('must be the same to resume an import', () => {
-    const all: InputOptions[] = [
+    const all: Omit<SourceOptions, 'fields'>[] = [
       {},
       { padRows: true },
       { array: 'a' },
       { array: 'b' },
+      { keyedBy: 'b' },
       { columns: ['a', 'b'] },
       { columns: ['a,b'] },
     ];

@@ -4,7 +4,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { DuplicateKeys, ImportProgress } from '../../../cli/commands/import/import-progress.js';
+import { ImportProgress } from '../../../cli/commands/import/import-progress.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 /** Starts the records with these indexes, counted from 0. Each is one line of 10 bytes. */
@@ -14,6 +14,7 @@ function startRecords(progress: ImportProgress, ...indexes: number[]): void {
       line: index + 1,
       endByte: (index + 1) * 10,
       text: `text ${index}`,
+      problem: 'unread',
     });
   }
 }
@@ -88,34 +89,5 @@ describe('the progress of an import', () => {
     progress.save();
     progress.close();
     expect(existsSync(join(folder, 'resume'))).toBe(false);
-  });
-});
-
-describe('duplicate keys', () => {
-  test('are counted, and the first ones are named', () => {
-    const keys = new DuplicateKeys();
-    ['a', 'b', 'a', 'a', 'c', 'b'].forEach((key, at) =>
-      keys.add(Buffer.from(key), /* line */ at + 1),
-    );
-    expect(keys.count).toBe(3);
-    expect(keys.examples).toEqual([
-      { line: 3, key: 'a' },
-      { line: 4, key: 'a' },
-      { line: 6, key: 'b' },
-    ]);
-    expect(keys.isFull).toBe(false);
-  });
-
-  test('may be undercounted if there are too many keys to remember', () => {
-    const keys = new DuplicateKeys(/* capacity */ 2);
-    for (const key of ['a', 'b', 'c', 'c', 'a']) keys.add(Buffer.from(key), /* line */ 1);
-    // Only a and b are remembered, so the second c is missed.
-    expect([keys.count, keys.isFull]).toEqual([1, true]);
-  });
-
-  test('are not reported among fifty thousand different keys', () => {
-    const keys = new DuplicateKeys();
-    for (let i = 0; i < 50_000; i++) keys.add(Buffer.from(`user${i}`), i);
-    expect(keys.count).toBe(0);
   });
 });

@@ -2,6 +2,7 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { parseBatchLine } from '../../../cli/operations/batch-line.js';
 import { findJsonLoss } from '../../../cli/operations/json-loss.js';
+import { recordOf } from './read-input.js';
 
 test('whatever JavaScript writes is accepted, except for numbers beyond the safe integers', () => {
   fc.assert(
@@ -36,7 +37,7 @@ test.each([
 
 test('a line of a batch that names two keys is invalid', () => {
   const json = '{"op":"del","key":"a","key":"b"}';
-  expect(parseBatchLine({ line: 1, endByte: 0, json, value: JSON.parse(json) })).toEqual({
+  expect(parseBatchLine(recordOf(json))).toEqual({
     problem: 'an object has the field "key" twice',
   });
 });

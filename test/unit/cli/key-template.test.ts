@@ -4,7 +4,11 @@
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { parseKeyTemplate, renderKey } from '../../../cli/commands/import/key-template.js';
+import {
+  findLiteralField,
+  parseKeyTemplate,
+  renderKey,
+} from '../../../cli/commands/import/key-template.js';
 
 function keyOf(template: string, record: unknown): string {
   const rendered = renderKey(parseKeyTemplate(template), record, JSON.stringify(record));
@@ -40,12 +44,9 @@ describe('a key template', () => {
     expect(keyOf('{toString}', {})).toBe('rejected: has no field "toString"');
   });
 
-  test('warns once of a field that is empty', () => {
-    const warnings: string[] = [];
-    const template = parseKeyTemplate('{a}/{b}', (line) => warnings.push(line));
-    for (const a of ['x', 'y'])
-      expect(renderKey(template, { a, b: '' }, '')).toEqual({ ok: true, key: `${a}/` });
-    expect(warnings).toEqual([expect.stringMatching(/field "b" is empty.*"x\/"/)]);
+  test('names the first field that is empty', () => {
+    const rendered = renderKey(parseKeyTemplate('{a}/{b}/{c}'), { a: 'x', b: '', c: '' }, '');
+    expect(rendered).toEqual({ ok: true, key: 'x//', emptyField: 'b' });
   });
 
   test.each([
@@ -54,28 +55,15 @@ describe('a key template', () => {
     ['order/{{customer}}/{id}', { Customer: '7', id: '1' }, 'order/{7}/1'],
     ['{id}/{{to.city}}', { to: { city: 'Bern' }, id: 1 }, '1/{Bern}'],
     ['{{id}}/{id}', { id: 1 }, '{1}/1'],
-  ])(
-    'such as %s causes one warning that a field name is literal text, with the corrected form',
-    (source, record, meant) => {
-      const warnings: string[] = [];
-      const template = parseKeyTemplate(source, (line) => warnings.push(line));
-      for (let count = 0; count < 2; count++) renderKey(template, record, '');
-      expect(warnings).toHaveLength(1);
-      const [, advised = ''] = /write (\S+)\. /.exec(warnings[0] ?? '') ?? [];
-      expect(keyOf(source.replace(/\{\{.*?\}\}/, advised), record)).toBe(meant);
-    },
-  );
+  ])('such as %s is found to have a field name as literal text', (source, record, meant) => {
+    const advised = `{{{${findLiteralField(parseKeyTemplate(source), record)?.field}}}}`;
+    expect(keyOf(source.replace(/\{\{.*?\}\}/, advised), record)).toBe(meant);
+  });
 
   test.each(['{{shop}}/{name}', '{{{country}}}/{name}', 'country/{name}'])(
-    'such as %s causes no warning',
+    'such as %s has no field name as literal text',
     (source) => {
-      const warnings: string[] = [];
-      renderKey(
-        parseKeyTemplate(source, (line) => warnings.push(line)),
-        city,
-        '',
-      );
-      expect(warnings).toEqual([]);
+      expect(findLiteralField(parseKeyTemplate(source), city)).toBeUndefined();
     },
   );
 
@@ -90,6 +78,12 @@ describe('a key template', () => {
       const json = `{"id":${number},"x":[{"id":1}]}`;
       expect(renderKey(template, JSON.parse(json), json)).toEqual({ ok: true, key: text });
     }
+  });
+
+  test('keeps the digits of a number in an array, and in JSON with spaces', () => {
+    const json = '{ "a": [ 7,\n 12345678901234567890 ], "b" : { "c" : 1.50 } }';
+    const rendered = renderKey(parseKeyTemplate('{a.0}/{a.1}/{b.c}'), JSON.parse(json), json);
+    expect(rendered).toEqual({ ok: true, key: '7/12345678901234567890/1.5' });
   });
 
   test.each(['{', 'a}', '{}', '{a', 'no fields', ''])('such as %j is refused', (text) => {

@@ -4,60 +4,25 @@
 
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { ArraySplitter } from '../../../cli/input/array-splitter.js';
-import { JsonLines } from '../../../cli/input/json-lines.js';
-import { LineSplitter } from '../../../cli/input/line-splitter.js';
-import { RecordAssembler } from '../../../cli/input/record-assembler.js';
-import { detectFormat } from '../../../cli/input/record-reader.js';
-import { readInput, readRecordLines } from './read-input.js';
+import { detectFormat } from '../../../cli/input/record-source.js';
+import { readInput, readRecordLines, readUntilFault } from './read-input.js';
 
-/** JSON with white space between its tokens. */
-const looseJson = fc
-  .tuple(fc.jsonValue(), fc.constantFrom('', '\n', ' \t\r\n'))
-  .map(([value, space]) => space + JSON.stringify(value, null, space) + space);
-
-/**
- * Passes the bytes to `push` in chunks of these lengths, and then the rest. Collects the results.
- */
-function cutInto<T>(push: (chunk: Uint8Array) => T[], bytes: Buffer, cuts: readonly number[]) {
-  const found: T[] = [];
-  let at = 0;
-  for (const length of cuts) {
-    found.push(...push(bytes.subarray(at, at + length)));
-    at = Math.min(at + length, bytes.length);
-  }
-  return [...found, ...push(bytes.subarray(at))];
-}
-
-describe('lines', () => {
-  test('end with CR, LF or both, however the input is split into chunks', () => {
-    const line = fc.tuple(fc.string({ maxLength: 5 }), fc.constantFrom('\r', '\n', '\r\n'));
-    fc.assert(
-      fc.property(fc.array(line), fc.string(), fc.array(fc.nat(9)), (lines, last, cuts) => {
-        const text = [...lines.map((parts) => parts.join('')), last].join('');
-        const splitter = new LineSplitter();
-        const found = cutInto((chunk) => splitter.push(chunk), Buffer.from(text), cuts);
-        found.push(...splitter.end());
-        expect(found.map((one) => one.text + one.lineBreak).join('')).toBe(text);
-        expect(found.map((one) => one.text)).toEqual(
-          text.split(/\r\n|\r|\n/).slice(0, found.length),
-        );
-        expect(found.map(({ number }) => number)).toEqual(found.map((_, at) => at + 1));
-        expect(found.at(-1)?.endByte ?? 0).toBe(Buffer.byteLength(text));
-      }),
-      { seed: 3, numRuns: 300 },
-    );
-  });
-
-  test('that are too long are rejected without being kept', () => {
-    const splitter = new LineSplitter(/* longest line */ 8);
-    const lines = [...splitter.push(Buffer.from('123456789\n12345678\n')), ...splitter.end()];
-    expect(lines.map(({ problem, text }) => problem ?? text)).toEqual([
-      'is 9 bytes long, the limit is 8',
-      '12345678',
-    ]);
-  });
-});
+/** Strings with each kind of escape and character, which differ in their numbers of bytes. */
+const stringJson = fc
+  .array(
+    fc.constantFrom(
+      ...String.raw`a ü 大 😀 ] \" \\ \/ \n \u00e9 \u0041 \ud83d \ude00`.split(' '),
+      '\ufeff',
+    ),
+  )
+  .map((parts) => `"${parts.join('')}"`);
+const compactJson = fc.oneof(
+  fc.jsonValue().map((value) => JSON.stringify(value)),
+  fc.constantFrom('12345678901234567890', '-1.10E+2'),
+  stringJson,
+  stringJson.map((text) => `{${text}:[${text},1.0]}`),
+);
+const chunkSize = fc.integer({ min: 1, max: 40 });
 
 describe('JSON lines', () => {
   const format = 'jsonl';
@@ -70,17 +35,31 @@ describe('JSON lines', () => {
     ]);
   });
 
-  test('that are not JSON or not UTF-8 are rejected with their number, and the others are read', async () => {
-    const input = Buffer.concat([
-      Buffer.from('{"a":\n'),
-      Buffer.from([0x22, 0xff, 0x22, 0x0a]),
-      Buffer.from('3\n'),
-    ]);
-    const records = await readRecordLines(input, { format });
-    expect(records[0]).toMatch(/^1: is not JSON: /);
-    expect(records[1]).toMatch(/^2: is not UTF-8; .*--encoding windows-1252$/);
-    expect(records.slice(2)).toEqual(['3: 3']);
+  test('end with CR, LF or both, however the input is split into chunks', async () => {
+    const lines = fc.array(fc.tuple(compactJson, fc.constantFrom('\r', '\n', '\r\n')));
+    await fc.assert(
+      fc.asyncProperty(lines, chunkSize, async (all, chunkBytes) => {
+        let text = '';
+        const expected = all.map(([json, end], at) => {
+          text += json + end;
+          return { line: at + 1, endByte: Buffer.byteLength(text), text: json };
+        });
+        expect((await readInput(text, { format, chunkBytes })).records).toMatchObject(expected);
+      }),
+      { seed: 3, numRuns: 100 },
+    );
   });
+
+  test.each(['{a:1}', '{"a":1,}', '{"a":1},', 'oops'])(
+    'such as %s, which leave nothing open, are rejected, and the others are read',
+    async (line) => {
+      expect(await readRecordLines(`{"id":0}\n${line}\n3\n`, { format })).toEqual([
+        '1: {"id":0}',
+        expect.stringMatching(/^2: is not JSON: /),
+        '3: 3',
+      ]);
+    },
+  );
 
   test('keep all digits and escapes of the input', async () => {
     const line = '{"id":12345678901234567890,"f":1.10,"s":"\\u00e9 \\" \\\\"}';
@@ -100,7 +79,7 @@ describe('JSON lines', () => {
         async (all, gap, between) => {
           const text = all.map((value) => JSON.stringify(value, null, gap)).join(between);
           const { records } = await readInput(text, { format });
-          expect(records.map((record) => 'json' in record && record.json)).toEqual(
+          expect(records.map((record) => 'value' in record && record.toJson())).toEqual(
             all.map((value) => JSON.stringify(value)),
           );
         },
@@ -114,16 +93,16 @@ describe('JSON lines', () => {
     for (const between of ['', ' ', '\n']) {
       const text = objects.join('') + between + objects.join(between);
       const { records } = await readInput(text, { chunkBytes: 40_000 });
-      expect(records.map((record) => 'json' in record && record.json)).toEqual([
+      expect(records.map((record) => 'value' in record && record.toJson())).toEqual([
         ...objects,
         ...objects,
       ]);
     }
     const cut = readInput(`${objects.join('')}{"id":`, { chunkBytes: 40_000 });
-    await expect(cut).rejects.toThrow('the input ends in the middle of its last record');
+    await expect(cut).rejects.toThrow('the input ends in the middle of a JSON value');
   });
 
-  test('that are cut off do not affect other lines', async () => {
+  test('stop at one that is cut off, and name it', async () => {
     const cut = [
       '{"id":1',
       '{"id":1,',
@@ -136,25 +115,35 @@ describe('JSON lines', () => {
       '{"a":{}',
     ];
     for (const line of cut) {
-      const records = await readRecordLines(`{"id":0}\n${line}\n{"id":2}\n{"id":3}\n`, { format });
-      expect(records, line).toEqual([
-        '1: {"id":0}',
-        expect.stringMatching(/^2: is not JSON/),
-        '3: {"id":2}',
-        '4: {"id":3}',
-      ]);
+      const text = `{"id":0}\n${line}\n{"id":2}\n{"id":3}\n`;
+      expect(await readUntilFault(text, { format }), line).toEqual({
+        before: ['{"id":0}'],
+        message: expect.stringMatching(/^line 2: /),
+      });
     }
   });
 
-  test('after a value that never ends are still read, in bounded memory', () => {
-    const records = new RecordAssembler(new JsonLines(), /* longest record */ 30);
-    const splitter = new LineSplitter();
-    const lines = splitter.push(Buffer.from(`[\n${'1,\n'.repeat(20)}{"id":2}\n`));
-    const found = [...records.push(lines), ...records.end()];
-    // The unfinished array of lines 1 to 21 is one rejected record.
-    expect(found).toHaveLength(2);
-    expect(found.at(-1)).toMatchObject({ line: 22, json: '{"id":2}' });
+  test('give no piece of a value that spans lines, wherever it is cut off', async () => {
+    const value = '{\n "id": 1,\n "orders": [\n  {"id": 7},\n  {"id": 8}\n ]\n}';
+    for (let length = 1; length < value.length; length++)
+      for (const after of ['', '\n{"id":2}\n'])
+        expect(await readUntilFault(`{"id":0}\n${value.slice(0, length)}${after}`)).toEqual({
+          before: ['{"id":0}'],
+          message: expect.stringMatching(/^line 2: /),
+        });
   });
+
+  test.each([
+    ['"', 'x', 17e6, 'does not end within'],
+    ['', '[', 4e6, 'too many parts'],
+  ])(
+    'stop at a value that never ends, before it takes much memory (%#)',
+    async (start, unit, count, problem) => {
+      const text = `{"id":0}\n{"a":${start}${unit.repeat(count)}`;
+      const { message } = await readUntilFault(text, { chunkBytes: 1e6 });
+      expect(message).toMatch(new RegExp(`^line 2: .*${problem}`));
+    },
+  );
 });
 
 describe('a JSON array', () => {
@@ -167,54 +156,38 @@ describe('a JSON array', () => {
     expect(await readRecordLines(' [ ] ', { format })).toEqual([]);
   });
 
-  test('gives all its records, however the input is split into chunks', () => {
-    fc.assert(
-      fc.property(fc.array(looseJson), fc.array(fc.nat(40)), (elements, cuts) => {
-        const bytes = Buffer.from(`[${elements.join(',')}]`);
-        const splitter = new ArraySplitter({ isDecoded: false });
-        const records = cutInto((chunk) => splitter.push(chunk), bytes, cuts);
-        splitter.end();
-        expect(records.map(({ text }) => JSON.parse(text) as unknown)).toEqual(
-          elements.map((text) => JSON.parse(text) as unknown),
-        );
-        for (const { endByte, text } of records) {
-          expect(bytes.subarray(0, endByte).toString().trimEnd().endsWith(text)).toBe(true);
-        }
+  test('gives the exact text of its records, however the input is split into chunks', async () => {
+    const space = fc.constantFrom('', '\n', ' \t\r\n');
+    await fc.assert(
+      fc.asyncProperty(fc.array(compactJson), space, chunkSize, async (all, gap, chunkBytes) => {
+        const text = `[${all.map((json) => gap + json + gap).join()}]`;
+        const { records } = await readInput(text, { format, chunkBytes });
+        expect(records.map((record) => 'value' in record && record.toJson())).toEqual(all);
+        expect(records.at(-1)?.endByte ?? 1).toBe(Buffer.byteLength(text) - 1);
       }),
-      { seed: 2, numRuns: 200 },
+      { seed: 2, numRuns: 300 },
     );
   });
 
   test.each([
-    ['', 0, 'the input is empty'],
-    ['{"a":1}', 0, 'must begin with ['],
-    ['[1,2', 1, 'ends in the middle of its array'],
-    ['[1,]', 1, 'a record was expected before ]'],
-    ['[1,,2]', 1, 'a record was expected before ,'],
-    ['[,1]', 0, 'a record was expected before ,'],
-    ['[1}', 0, 'unmatched }'],
-    ['[1][2]', 1, 'unexpected data after'],
+    ['', 0, 'line 1: the input is empty'],
+    ['{"a":1}', 0, 'line 1: the input has no array'],
+    ['[1,\n2', 1, 'line 2: the input ends in the middle'],
+    ['[1,\n]', 1, 'line 2: the JSON is invalid'],
+    ['[1,,2]', 1, 'is invalid'],
+    ['[,1]', 0, 'is invalid'],
+    ['[1 2]', 0, 'a comma or a bracket is missing'],
+    ['[1}', 1, 'is invalid'],
+    ['[1]\n\nx', 1, 'line 3: the JSON is invalid: Unexpected "x"'],
+    ['[1,\n{\na:1},3]', 1, 'line 2: the JSON value that begins here'],
+    ['[1,\n{"a":},3]', 1, 'line 2: the value is not JSON'],
   ])(
-    'that is malformed, such as %j, gives %i records and then an error with the position',
-    (text, count, problem) => {
-      const splitter = new ArraySplitter({ isDecoded: false });
-      const records: unknown[] = [];
-      const read = () => {
-        records.push(...splitter.push(Buffer.from(text)));
-        splitter.end();
-      };
-      expect(read).toThrow(problem);
-      expect(read).toThrow(/^line 1 \(byte \d+\)/);
-      expect(records).toHaveLength(count);
+    'that is malformed, such as %j, gives %i records and then an error',
+    async (text, count, problem) => {
+      const { before, message } = await readUntilFault(text, { format, chunkBytes: 100 });
+      expect([before.length, message]).toEqual([count, expect.stringContaining(problem)]);
     },
   );
-
-  test('with an invalid element loses only that element', async () => {
-    const records = await readRecordLines('[1,{a:1},3]', { format });
-    expect(records[0]).toBe('1: 1');
-    expect(records[1]).toMatch(/^1: is not JSON/);
-    expect(records[2]).toBe('1: 3');
-  });
 });
 
 describe('the format', () => {
@@ -231,18 +204,16 @@ describe('the format', () => {
     ['-', 'id,name', 'csv'],
     ['-', '"id","name"', 'csv'],
   ] as const)('of %s beginning with %j is %s', (name, start, format) => {
-    expect(detectFormat(name, Buffer.from(start))).toBe(format);
+    expect(detectFormat(name, start)).toBe(format);
   });
 
   test.each([
-    ['gzip', Buffer.from([0x1f, 0x8b, 8, 0]), 'compressed with gzip'],
-    ['a spreadsheet', Buffer.from('PK\u0003\u0004\u0000'), 'is binary'],
-    [
-      'a picture',
-      Buffer.from('\u00ff\u00d8\u00ff\u00e0\u0000\u0010JFIF\u0000', 'latin1'),
-      'binary',
-    ],
-  ])('of a binary file, such as %s, is refused', async (_, start, problem) => {
-    await expect(readInput(start)).rejects.toThrow(problem);
+    ['gzip', Buffer.from([0x1f, 0x8b, 8, 0])],
+    ['a spreadsheet', Buffer.from('PK\u0003\u0004\u0000')],
+    ['a picture', Buffer.from('\u00ff\u00d8\u00ff\u00e0\u0000\u0010JFIF\u0000', 'latin1')],
+  ])('of a binary file, such as %s, is refused', async (_, start) => {
+    await expect(readInput(start)).rejects.toMatchObject({
+      advice: expect.stringMatching(/Unpack.*spreadsheet/),
+    });
   });
 });

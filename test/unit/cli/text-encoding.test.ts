@@ -18,13 +18,13 @@ function utf16(text: string, order: 'LE' | 'BE', mark: string): Buffer {
 
 describe('a file in UTF-16', () => {
   test.each([
-    ['LE', '\ufeff'],
-    ['LE', ''],
-    ['BE', '\ufeff'],
-    ['BE', ''],
+    ['LE', '\ufeff', undefined],
+    ['LE', '', 'utf-16le'],
+    ['BE', '\ufeff', undefined],
+    ['BE', '', 'utf-16be'],
   ] as const)(
-    'with the byte order %s and the byte order mark %j is read like one in UTF-8',
-    async (order, mark) => {
+    'with the byte order %s, the byte order mark %j and --encoding %s is read like one in UTF-8',
+    async (order, mark, encoding) => {
       for (const [text, name] of [
         [CSV, 'x.csv'],
         [JSONL, '-'],
@@ -34,7 +34,7 @@ describe('a file in UTF-16', () => {
         expect(clean).toHaveLength(2);
         for (const chunkBytes of [3, 1_000]) {
           expect(
-            await readRecordLines(utf16(text, order, mark), { key, name, chunkBytes }),
+            await readRecordLines(utf16(text, order, mark), { key, name, chunkBytes, encoding }),
           ).toEqual(clean);
         }
       }
@@ -43,7 +43,13 @@ describe('a file in UTF-16', () => {
 
   test('that ends inside a character is refused', async () => {
     const cut = utf16(CSV, 'LE', '\ufeff').subarray(0, -1);
-    await expect(readInput(cut, { key })).rejects.toThrow('not utf-16le, starting near line 3');
+    await expect(readInput(cut, { key })).rejects.toThrow('line 3 is not utf-16le');
+  });
+
+  test('without a byte order mark is refused, and the error names the option', async () => {
+    await expect(readInput(utf16('id\n1\n', 'LE', ''), { key })).rejects.toMatchObject({
+      advice: expect.stringContaining('--encoding utf-16le'),
+    });
   });
 });
 
@@ -52,9 +58,11 @@ describe('a file in Windows-1252', () => {
   const bytes = Buffer.from('id,name\n1,Z\u00fcrich\n2,5 \u0080 \u0096 \u0093x\u0094\n', 'latin1');
 
   test('is refused, and the error names the line and the option', async () => {
-    await expect(readInput(bytes, { key })).rejects.toThrow(
-      /^line 2 is not UTF-8; if it is Windows-1252, give --encoding windows-1252$/,
-    );
+    for (const chunkBytes of [1, 7, 1_000])
+      await expect(readInput(bytes, { key, chunkBytes })).rejects.toMatchObject({
+        message: 'line 2 is not utf-8 text',
+        advice: expect.stringContaining('--encoding windows-1252'),
+      });
   });
 
   test('is read with --encoding, including the euro sign and quotation marks', async () => {
@@ -63,18 +71,6 @@ describe('a file in Windows-1252', () => {
     expect(await readStoredEntries(bytes, { key, value: 'name', encoding })).toEqual([
       'u/1 = Zürich',
       'u/2 = 5 € – “x”',
-    ]);
-  });
-
-  test('loses only the lines that are not UTF-8, with --encoding utf-8', async () => {
-    const records = await readRecordLines(Buffer.concat([bytes, Buffer.from('3,ü\n')]), {
-      key,
-      encoding: 'utf-8',
-    });
-    expect(records.map((record) => record.slice(0, 15))).toEqual([
-      '2: is not UTF-8',
-      '3: is not UTF-8',
-      '4: {"id":"3","n',
     ]);
   });
 });
@@ -97,7 +93,7 @@ test('decodeFile reads UTF-8 and UTF-16, and otherwise names the wrong line', ()
     Buffer.from(CSV),
     Buffer.from(`\ufeff${CSV}`),
     utf16(CSV, 'LE', '\ufeff'),
-    utf16(CSV, 'BE', ''),
+    utf16(CSV, 'BE', '\ufeff'),
   ]) {
     expect(decodeFile(bytes)).toBe(CSV);
   }
