@@ -149,6 +149,25 @@ test('concurrent requests keep each other’s fields, and may store all that JSO
   });
 });
 
+type Nested = Record<'auth', Record<string, unknown>>;
+test.each<[string, (own: Partial<Nested>) => unknown, unknown]>([
+  ['deletes a field of it', (own) => delete own.auth?.['user'], { seen: 1 }],
+  [
+    'clears a field of it',
+    (own) => Object.assign(own.auth ?? {}, { user: null }),
+    { user: null, seen: 1 },
+  ],
+  ['deletes it', (own) => delete own.auth, null],
+])('a change inside an object does not undo a logout that %s', async (_name, logOut, expected) => {
+  const [one, other] = await startApp();
+  await one((own) => (own['auth'] = { user: 'ada' }));
+  await one(async (own) => {
+    await other(logOut as Handler);
+    (own as unknown as Nested).auth['seen'] = 1;
+  });
+  expect(await other((own) => own['auth'])).toEqual(expected);
+});
+
 test('a change whose save has failed is written by the next save', async () => {
   const [one] = await startApp();
   await one(logIn);
