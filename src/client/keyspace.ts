@@ -84,7 +84,7 @@ import {
   rejectIfExtra,
 } from './api/unknown-options.js';
 import { updateTogether, readTogether } from './transactions/multi-key-calls.js';
-import { refuseInCallback, runOutside } from './api/running-callback.js';
+import { noteRequest, refuseInCallback, runOutside } from './api/running-callback.js';
 
 type UpdateOne<V> = (current: V | undefined) => UpdateResult<V>;
 type UpdateAll = (current: unknown[]) => readonly unknown[];
@@ -196,6 +196,8 @@ export class Keyspace<V> implements Kv<V> {
   outside<T>(work: () => T, extra?: unknown): T {
     checkNoExtra('outside', extra);
     checkFunction('work', work);
+    // Whatever `work` reads misses the writes of `tx`.
+    noteRequest();
     return runOutside(work);
   }
 

@@ -114,7 +114,7 @@ export function refuseInCallback(method: string): KvError | undefined {
     : 'Call it before or afterwards';
   const message = `${method}: was called inside ${place}, which may run again; nothing was written. ${remedy}.`;
   const advice =
-    'If the write may be repeated and need not commit with the others, wrap it in kv.outside(() => ...).';
+    'Start background work, and writes that may be repeated, in kv.outside(() => ...).';
   const refusal = new KvError('INVALID_ARGUMENT', message, { advice });
   if (runningUpdate) runningUpdate.refusal ??= refusal;
   else callback?.fail(refusal);

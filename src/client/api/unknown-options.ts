@@ -145,7 +145,10 @@ export function checkListenerOptions(
   options: unknown,
   knownNames: OptionNames = NO_NAMES,
 ): void {
-  const isListener = ['string', 'function'].includes(typeof options) || options instanceof Event;
+  const isListener =
+    (typeof options === 'string' && options.startsWith('SIG')) ||
+    typeof options === 'function' ||
+    options instanceof Event;
   if (!isListener) checkNames(method, knownNames, options);
 }
 

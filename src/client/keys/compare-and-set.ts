@@ -3,7 +3,7 @@
 // language, or if the write must keep the key's expiry. The first request then only finds the
 // record, and a follow-up writes if the key still has that record.
 
-import type { KvError } from '../../core/errors.js';
+import { KvError } from '../../core/errors.js';
 import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { meetsExpectation } from '../../core/paxos/linear-decision.js';
@@ -11,6 +11,7 @@ import type { RecordFields } from '../../core/records/record.js';
 import type { NodeResponse } from '../../io/messages/link.js';
 import type { CasResult } from '../api/types/linearizable.js';
 import { expectVersion, NEVER_MATCHES, restateExpectation } from '../requests/expect.js';
+import { toUnsentError } from '../requests/failure-summary.js';
 import type { ResultSink } from '../requests/operation.js';
 import type { RequestPlan } from '../requests/request-plan.js';
 import { CompareAndSet } from '../requests/requests.js';
@@ -26,11 +27,21 @@ interface CasCall<V> {
   readonly keepTtl: boolean;
 }
 
+/** Turns a request into a probe, which only finds the key's record. */
+const PROBE = {
+  expect: NEVER_MATCHES,
+  version: undefined,
+  ttlMs: undefined,
+  expiresAtMs: undefined,
+};
+
 export function submitCas<V>(call: CasCall<V>, sink: ResultSink<CasResult<V>>): void {
-  const plan = call.keepTtl
-    ? { ...call.plan, expect: NEVER_MATCHES, ttlMs: undefined, expiresAtMs: undefined }
-    : call.plan;
-  new CasRequest(call, plan, sink).submit();
+  const { plan, keepTtl } = call;
+  // A resend may write only under its own version, so it must know the record beforehand.
+  const isResendOfValue =
+    plan.version !== undefined && decodeExpectation(plan.expect)?.kind === 'value';
+  const first = keepTtl || isResendOfValue ? { ...plan, ...PROBE } : plan;
+  new CasRequest(call, first, sink).submit();
 }
 
 /** A request keeps its place in the key's call order until its follow-up has ended. */
@@ -44,36 +55,47 @@ class CasRequest<V> extends CompareAndSet<V> {
     super(view.connection, key, value, plan, view.entryReader, sink);
   }
 
-  protected override succeed(response: NodeResponse, found: RecordFields | undefined): void {
-    if (response.result !== RESULT_CODES.lost || found === undefined || found.tombstone)
-      return super.succeed(response, found);
-    // A failure to write a value that has expired meanwhile is a mismatch with an absent key.
+  get #isProbe(): boolean {
+    return this.plan.expect === PROBE.expect && this.plan.version === undefined;
+  }
+
+  protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
+    if (response.result !== RESULT_CODES.lost || this.plan.version !== undefined)
+      return super.succeed(response, fields);
+    const found = fields?.tombstone === false ? fields : undefined;
     const fail = (error: KvError): void => {
-      const { expiresAtMs = Infinity } = found;
+      // A write cannot keep an expiry that has passed. The key is absent then, which is a mismatch.
       const isRejected = error.code === 'INVALID_ARGUMENT' && error.outcome === 'none';
-      if (isRejected && expiresAtMs <= this.connection.stamp().wallMs)
-        super.succeed(response, /* found */ undefined);
-      else this.fail(error);
+      if (isRejected && (found?.expiresAtMs ?? Infinity) <= this.connection.stamp().wallMs)
+        super.succeed(response, /* fields */ undefined);
+      else super.fail(error);
     };
+    const { version } = this.casCall.plan;
     try {
-      const changes = this.#planFollowUp(found);
-      if (changes === undefined) return super.succeed(response, found);
-      this.connection.observe(found.version);
+      // Whatever the key holds now, only a request with its version tells what became of a write.
+      const changes = (found && this.#planFollowUp(found)) ?? (version && this.#planResend());
+      if (changes === undefined) return super.succeed(response, fields);
+      if (fields !== undefined) this.connection.observe(fields.version);
       this.#followUp(changes, fail);
     } catch (error) {
-      fail(error as KvError);
+      fail(toUnsentError(error as KvError, version));
     }
+  }
+
+  protected override fail(error: KvError): void {
+    if (!this.#isProbe) return super.fail(error);
+    // A probe writes nothing, whatever has become of it.
+    const { code, message, cause, retryable } = error;
+    const harmless =
+      error.outcome === 'none' ? error : new KvError(code, message, { cause, retryable });
+    super.fail(toUnsentError(harmless, this.casCall.plan.version));
   }
 
   /** Returns how a follow-up differs from the call, or undefined if `found` is a mismatch. */
   #planFollowUp(found: RecordFields): Partial<RequestPlan> | undefined {
     const { view, key, plan, keepTtl } = this.casCall;
-    const expect = restateExpectation(
-      { codec: view.codec, key },
-      plan.expect,
-      this.plan.expect,
-      found.value,
-    );
+    const place = { codec: view.codec, key };
+    const expect = restateExpectation(place, plan.expect, this.plan.expect, found.value);
     if (!keepTtl) return expect && { expect };
     const version = found.changed ?? found.version;
     const expectation = decodeExpectation(expect ?? plan.expect);
@@ -83,12 +105,15 @@ class CasRequest<V> extends CompareAndSet<V> {
     return { expect: expectVersion(version), ...lifetime };
   }
 
+  /** Returns how a resend differs from the call if the probe has found a mismatch. */
+  #planResend(): Partial<RequestPlan> {
+    return this.casCall.keepTtl ? { expect: NEVER_MATCHES } : {};
+  }
+
   #followUp(changes: Partial<RequestPlan>, fail: (error: KvError) => void): void {
     const plan: RequestPlan = {
       ...this.casCall.plan,
       ...changes,
-      // This request has lost for good, so the follow-up is a new write.
-      version: undefined,
       timeoutMs: Math.max(this.deadlineMs - this.connection.nowMs(), 1),
       callTimeoutMs: this.callTimeoutMs,
       skipsKeyOrder: true,

@@ -8,7 +8,12 @@ import { PING_RANGE } from '../../core/reserved-keys.js';
 import { callGuarded } from '../api/callback-errors.js';
 import { checkFunction, checkInteger } from '../api/checks.js';
 import type { Monitor, MonitorOptions, PingOptions, Pong } from '../api/types/health.js';
-import { checkOptions, listOptions, REQUEST } from '../api/unknown-options.js';
+import {
+  checkListenerOptions,
+  checkOptions,
+  listOptions,
+  REQUEST,
+} from '../api/unknown-options.js';
 import type { Connection } from '../connection/connection.js';
 import { linkToSignal, unlinkFromSignal } from '../../core/signals.js';
 import { buildScanRange } from '../keys/bulk/scan-bounds.js';
@@ -61,7 +66,8 @@ export function monitorCluster(view: View<unknown>, options: MonitorOptions = {}
   };
   void run();
   return {
-    stop() {
+    stop(extra?: unknown) {
+      checkListenerOptions('monitor.stop', extra);
       stopping.abort();
       unlinkFromSignal(connection.closingSignal, stopping);
     },

@@ -3,7 +3,6 @@
 
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
-import type { RecordFields } from '../../core/records/record.js';
 import type { Version } from '../../core/records/version.js';
 import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { isObject } from '../api/checks.js';
@@ -13,12 +12,12 @@ import type { Entry, Key } from '../api/types/options.js';
 import type { AddOptions, Queue } from '../api/types/queues.js';
 import { DEADLINE_OPTIONS } from '../keys/single-key.js';
 import type { View } from '../keys/view.js';
-import { ABSENT, encodeExpectOption, restateExpectation } from '../requests/expect.js';
+import { ABSENT, encodeExpectOption } from '../requests/expect.js';
 import { LIFETIME_OPTIONS, encodePut, checkLifetime, decodeEntry } from './arguments.js';
 import { rejectIfCommitsFull } from './coalescing/call-group.js';
 import { runLinearizable } from './coalescing/retry-context.js';
 import { enqueueAndRecover } from './lost-response.js';
-import { commitConditionally } from './conditional-commit.js';
+import { commitConditionally, type ConditionalItem } from './conditional-commit.js';
 import { createInsert, type PatternInsert } from './inserts.js';
 import type {
   CommitResult,
@@ -36,11 +35,9 @@ import { checkOutsideCallback } from '../api/running-callback.js';
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
 /** The check and write of one key. */
-interface BuiltItem<Found> extends TransactionItem {
+interface BuiltItem<Found> extends ConditionalItem {
   /** The view that added the check. It decodes the key's entry if the check fails. */
   readonly checkView: View<Found>;
-  /** The check as the application stated it. */
-  readonly statedExpect: Uint8Array;
 }
 
 /** The contents of one transaction, shared by all the builders that `in()` creates for it. */
@@ -149,15 +146,12 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     // but only after the call had used half of the CPU time that it needs.
     const rejection = rejectIfCommitsFull(connection, options.timeoutMs ?? profile.write.timeoutMs);
     if (rejection !== undefined) return rejection;
-    const items = [...this.#contents.items.values()];
+    // The commit may restate a check, so it gets copies.
+    const items = Array.from(this.#contents.items.values(), (item) => ({ ...item }));
     const inserts = [...this.#contents.inserts];
-    const result = await runLinearizable(this.#view, options, async (retry) => {
-      for (;;) {
-        const outcome = await commitConditionally(retry, items, inserts, enqueueAndRecover);
-        if (outcome.kind === 'committed' || !restateCheck(items, outcome.item, outcome.found))
-          return outcome;
-      }
-    });
+    const result = await runLinearizable(this.#view, options, (retry) =>
+      commitConditionally(retry, items, inserts, enqueueAndRecover),
+    );
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
     // A check failed. Report its key and current entry as the view that added the check sees them.
@@ -180,33 +174,15 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
       throw invalidArgument('check', 'the transaction already has a different check for this key');
     }
     const checkView = addition.expect === undefined && earlier ? earlier.checkView : this.#view;
-    this.#contents.items.set(name, { key, expect, statedExpect: expect, write, checkView });
+    this.#contents.items.set(name, {
+      key,
+      expect,
+      write,
+      checkView,
+      stated: { expect, codec: checkView.codec },
+    });
     return this;
   }
-}
-
-/**
- * If the check of `failed` expects a value that `found` holds in other bytes, replaces it in `items`
- * by a check of those bytes, and returns true.
- */
-function restateCheck<Found>(
-  items: BuiltItem<Found>[],
-  failed: TransactionItem,
-  found: RecordFields | undefined,
-): boolean {
-  const index = items.findIndex((item) => item === failed);
-  const item = items[index];
-  if (item === undefined || found === undefined || found.tombstone) return false;
-  const { checkView, key, statedExpect } = item;
-  const expect = restateExpectation(
-    { codec: checkView.codec, key },
-    statedExpect,
-    item.expect,
-    found.value,
-  );
-  if (expect === undefined) return false;
-  items[index] = { ...item, expect };
-  return true;
 }
 
 /**

@@ -20,10 +20,18 @@ import {
 } from './inserts.js';
 import type { enqueueAndRecover, RecoverableTask } from './lost-response.js';
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
+import type { Codec } from '../api/codecs/codec.js';
+import { restateExpectation } from '../requests/expect.js';
+
+export interface ConditionalItem extends TransactionItem {
+  expect: Uint8Array;
+  /** The check as the application stated it, with the codec of an expected value. */
+  readonly stated?: { readonly expect: Uint8Array; readonly codec: Codec<unknown> };
+}
 
 interface BuiltTransaction extends RecoverableTask<FinalOutcome> {
   /** The check and write of each key. */
-  readonly items: readonly TransactionItem[];
+  readonly items: readonly ConditionalItem[];
   readonly inserts: readonly PatternInsert[];
 }
 
@@ -34,7 +42,7 @@ interface BuiltTransaction extends RecoverableTask<FinalOutcome> {
  */
 export function commitConditionally(
   retry: RetryContext,
-  items: readonly TransactionItem[],
+  items: readonly ConditionalItem[],
   inserts: readonly PatternInsert[],
   submit: typeof enqueueAndRecover = enqueue,
 ): Promise<FinalOutcome> {
@@ -97,6 +105,7 @@ const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
     // The check of `outcome.item` failed. If the check belongs to a job or an append, another
     // client has added its own first, so retry.
     if (expansion.items.includes(outcome.item)) return group.backOff();
+    if (outcome.found !== undefined && restateCheck(first, outcome.item, outcome.found)) return;
     first.done(outcome);
     if (outcome.found !== undefined) failStaleChecks(group, outcome.item.key, outcome.found);
   },
@@ -133,8 +142,31 @@ function failStaleChecks(
     // `changed` is the version of the value's last change, if that differs from the record's.
     const foundVersion = found.changed ?? found.version;
     if (meetsExpectation(found.tombstone ? undefined : found, foundVersion, expect)) return;
+    if (restateCheck(call, item, found)) return;
     failUnsent(call, item, found);
   }
+}
+
+/**
+ * If `item` expects a value that `found` holds in other bytes, makes it check those bytes, and
+ * leaves the call in its queues. Returns false if the check has really failed.
+ */
+function restateCheck(
+  call: QueuedCall<BuiltTransaction, FinalOutcome>,
+  item: ConditionalItem,
+  found: RecordFields,
+): boolean {
+  const { key, stated } = item;
+  if (stated === undefined || found.tombstone) return false;
+  try {
+    const place = { codec: stated.codec, key };
+    const expect = restateExpectation(place, stated.expect, item.expect, found.value);
+    if (expect === undefined) return false;
+    item.expect = expect;
+  } catch (error) {
+    call.fail(error);
+  }
+  return true;
 }
 
 /** Reports a failed check of a transaction that was not sent. */

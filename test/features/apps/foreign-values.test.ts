@@ -102,6 +102,16 @@ describe('from another realm,', () => {
 });
 
 describe('a value that JSON would lose', () => {
+  const balances = new WeakMap<object, number>();
+  class Account {
+    readonly id = 1;
+    constructor() {
+      balances.set(this, 5);
+    }
+    get balance(): number | undefined {
+      return balances.get(this);
+    }
+  }
   class Price {
     readonly currency = 'EUR';
     readonly #cents = 150;
@@ -133,13 +143,15 @@ describe('a value that JSON would lose', () => {
     ],
     [{ price: new Price() }, 'value.price is a Price with private fields'],
     [new (class Offer extends Price {})(), 'value is an Offer with private fields'],
+    [new Account(), 'value is an Account whose "balance" is not in its fields'],
     [
-      new (class Account {
-        get balance() {
-          return 1;
+      new (class Rows extends Array {
+        readonly #total = 9;
+        total() {
+          return this.#total;
         }
       })(),
-      'value is an Account with the getter "balance"',
+      'is a Rows with private fields',
     ],
     [
       new (class Handle {
@@ -188,8 +200,14 @@ describe('a value that JSON would lose', () => {
   test('is not reported for null, an empty object, a Date, a class instance or an undefined field', async () => {
     class Point {
       x = 1;
-      length(): number {
+      get length(): number {
         return this.x;
+      }
+      isOrigin(): boolean {
+        return this.#equals(0);
+      }
+      #equals(x: number): boolean {
+        return this.x === x;
       }
     }
     const plain = [

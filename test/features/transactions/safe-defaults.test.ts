@@ -189,13 +189,63 @@ describe('cas', () => {
       expect(result.swapped).toBe(false);
     }));
 
-  test('refuses to compare a value whose integer was rounded by reading it', () =>
-    play(async ({ text, kv }) => {
-      await text.put('k', '{"tries":9007199254740993}');
+  test.each([
+    ['{"tries":9007199254740993}', 'rounds the number 9007199254740993'],
+    ['{"tries":0.100000000000000001}', 'rounds the number 0.100000000000000001'],
+    ['{"tries":0,"banned":true}', 'omits or converts a field'],
+  ])('and check refuse to compare %s, because the read loses a part of it', (stored, problem) =>
+    play(async ({ text }) => {
+      const kv = text.withCodec(json(v.object({ tries: v.number() })));
+      await text.put('k', stored);
       const expectation = { value: (await kv.get('k')) as Code };
-      await expect(kv.cas('k', { expect: expectation }, { tries: 0 })).rejects.toThrow(
-        'rounds its integer 9007199254740993',
-      );
+      await expect(kv.cas('k', { expect: expectation }, { tries: 0 })).rejects.toThrow(problem);
+      const commit = kv.transaction().check('k', expectation).delete('k').commit();
+      await expect(commit).rejects.toThrow(problem);
+      expect(await text.get('k')).toBe(stored);
+    }),
+  );
+
+  test.each([true, false])('applies a resend once, with keepTtl %s', (keepTtl) =>
+    play(async ({ text, kv }) => {
+      const stored = '{ "tries": 0 }';
+      const { version: written, expiresAtMs } = await text.put('k', stored, { ttlMs: HOUR_MS });
+      // As if a request under this version had been lost on its way.
+      const version = { ...written, logical: written.logical + 1, writerLo: 1 };
+      const resend = () =>
+        kv.cas('k', { expect: { value: { tries: 0 } }, keepTtl, version }, { tries: 1 });
+      const first = await resend();
+      expect(await expiryOf(kv)).toBe(keepTtl ? expiresAtMs : undefined);
+      expect(await kv.outcome(first.requestId)).toMatchObject({ result: 'applied' });
+      expect(await resend()).toMatchObject({ swapped: true, requestId: first.requestId });
+      await text.put('k', stored, { consistency: 'LINEARIZABLE' });
+      expect(await resend()).toMatchObject({ swapped: true });
+      expect(await text.get('k')).toBe(stored);
+    }),
+  );
+
+  test('with keepTtl has the outcome none if it is canceled while it finds the record', () =>
+    play(async ({ kv }) => {
+      const { version } = await kv.put('k', { tries: 0 });
+      const stop = new AbortController();
+      const options = { expect: { version }, keepTtl: true, signal: stop.signal };
+      const swap = kv.cas('k', options, { tries: 1 });
+      stop.abort();
+      await expect(swap).rejects.toMatchObject({ code: 'CANCELLED', outcome: 'none' });
+      expect(await kv.get('k', { consistency: 'LINEARIZABLE' })).toEqual({ tries: 0 });
+    }));
+
+  test('a transaction that checks a value in another notation keeps its turn', () =>
+    play(async ({ text, kv }) => {
+      await text.put('k', '{ "tries": 0 }');
+      await Promise.all([
+        kv
+          .transaction()
+          .check('k', { value: { tries: 0 } })
+          .put('last', { tries: 1 })
+          .commit(),
+        kv.transaction().put('last', { tries: 2 }).commit(),
+      ]);
+      expect(await kv.get('last')).toEqual({ tries: 2 });
     }));
 
   test('lets one of many callers replace a value in another notation', () =>

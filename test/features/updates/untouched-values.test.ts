@@ -385,6 +385,20 @@ describe('an update fails without writing, and names the field,', () => {
       'value[0].id is 9007199254740992, which',
     ],
     [
+      'if it writes an array with a named field',
+      '{"id":9007199254740993}',
+      json(),
+      (value) => ({ ...value, rows: Object.assign([1], { total: 9 }) }),
+      'value.rows is an array with the field "total"',
+    ],
+    [
+      'if it writes undefined into an array',
+      '{"id":9007199254740993}',
+      json(),
+      (value) => ({ ...value, rows: [undefined] }),
+      'value.rows[0] is undefined',
+    ],
+    [
       'if it adds to a Set that the schema made',
       '{"visits":0,"tags":[]}',
       visitor({ tags: converted((tags) => new Set(Object.values(tags))) }),

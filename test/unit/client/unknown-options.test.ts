@@ -164,6 +164,14 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
   ['receipt: is not part of what get returns', (kv) => kv.get('k', { receipt: true })],
   ['what getMany returns', (kv) => kv.getMany(['k'], { receipt: true })],
   ['what session.get returns', (kv) => kv.session().get('k', { receipt: true })],
+  [
+    'cached.get: unknown option "consistency"',
+    async (kv) => {
+      await using cached = await kv.cached();
+      cached.get('k', { consistency: 'LINEARIZABLE' });
+    },
+  ],
+  ['close: unexpected argument (string)', (kv) => kv.close('5s')],
   ['close: unknown option "timeoutMs"', (kv) => kv.close({ timeoutMs: 1 })],
 ];
 

@@ -58,9 +58,9 @@ function findLossInPrimitive(value: unknown): Loss | undefined {
 }
 
 function findLossInObject(value: object): Loss | undefined {
-  if (Array.isArray(value)) return findLossInArray(value);
   const loss = findHiddenContent(value);
   if (loss !== undefined) return loss;
+  if (Array.isArray(value)) return findLossInItems(value);
   for (const name in value) {
     const part = (value as Record<string, unknown>)[name];
     // Skip the most common fields, which are never lost.
@@ -71,23 +71,26 @@ function findLossInObject(value: object): Loss | undefined {
   return undefined;
 }
 
-function findLossInArray(items: readonly unknown[]): Loss | undefined {
+function findLossInItems(items: readonly unknown[]): Loss | undefined {
   for (let index = 0; index < items.length; index++) {
     const item = items[index];
     // JSON omits an undefined field, which then reads as undefined. But an item becomes null.
     const loss = item === undefined ? createLoss('undefined') : findLoss(item, index);
     if (loss !== undefined) return below(index, loss);
   }
-  // `Object.keys` would create a string for each index.
-  if (Object.values(items).length <= items.length) return undefined;
-  const name = JSON.stringify(Object.keys(items)[items.length]);
-  return createLoss(`an array with the field ${name}`, 'Store [...array], or an object.');
+  return undefined;
 }
 
-/** Returns a loss if an object that is no array has content outside its own fields. */
+/** Returns a loss if an object has content outside its own fields, or an array outside its items. */
 export function findHiddenContent(value: object): Loss | undefined {
   const prototype = Object.getPrototypeOf(value) as object | null;
-  if (prototype === Object.prototype || prototype === null) return undefined;
+  // `Object.keys` would create a string for each index.
+  if (Array.isArray(value) && Object.values(value).length > value.length) {
+    const field = JSON.stringify(Object.keys(value)[value.length]);
+    return createLoss(`an array with the field ${field}`, 'Store [...array], or an object.');
+  }
+  if (prototype === Object.prototype || prototype === Array.prototype || prototype === null)
+    return undefined;
   const tag = tagOf(value);
   // JSON writes these as the primitives that they hold.
   if (tag === 'Number' || tag === 'String' || tag === 'Boolean')
@@ -96,43 +99,66 @@ export function findHiddenContent(value: object): Loss | undefined {
   const name = (value.constructor as { name?: string } | undefined)?.name || 'object';
   const kind = `${/^[AEIO]/i.test(name) ? 'an' : 'a'} ${name}`;
   // The content of a built-in object, such as a Map or an Error, is not in its fields.
-  if (tag !== 'Object') return createLoss(kind);
-  const { hidden, hasMethods } = inspectPrototype(prototype);
+  if (tag !== 'Object' && tag !== 'Array') return createLoss(kind);
+  const { hidden, getters, hasMethods } = inspectPrototype(prototype);
   if (hidden !== undefined) return createLoss(`${kind} with ${hidden}`, CLASS_ADVICE);
-  const isOpaque = hasMethods && Object.keys(value).length === 0;
+  const getter = getters.find((each) => readsHiddenState(value, each));
+  if (getter !== undefined)
+    return createLoss(`${kind} whose ${JSON.stringify(getter)} is not in its fields`, CLASS_ADVICE);
+  const isOpaque = hasMethods && tag === 'Object' && Object.keys(value).length === 0;
   return isOpaque ? createLoss(`${kind} without public fields`, CLASS_ADVICE) : undefined;
+}
+
+/** Whether a getter gives a value that it does not give on a copy of the object's fields. */
+function readsHiddenState(value: object, getter: string): boolean {
+  const givesValue = (object: object): boolean => {
+    try {
+      return Reflect.get(object, getter) !== undefined;
+    } catch {
+      return false;
+    }
+  };
+  const fields = Array.isArray(value)
+    ? [...(value as unknown[])]
+    : Object.fromEntries(Object.entries(value));
+  const copy = Object.setPrototypeOf(fields, Object.getPrototypeOf(value) as object) as object;
+  return !givesValue(copy) && givesValue(value);
 }
 
 /** What a prototype and its ancestors give to their instances. */
 interface Inheritance {
   /** Describes state that is not in an instance's own fields. */
   readonly hidden: string | undefined;
+  readonly getters: readonly string[];
   readonly hasMethods: boolean;
 }
 
-const NOTHING_INHERITED: Inheritance = { hidden: undefined, hasMethods: false };
+const NOTHING_INHERITED: Inheritance = { hidden: undefined, getters: [], hasMethods: false };
 const inheritances = new WeakMap<object, Inheritance>();
 /**
  * Private fields cannot be reflected on, so they are found in the source of their class: as
- * `this.#name`, or as the helper call that TypeScript, esbuild, Babel and SWC compile that to.
+ * `this.#name` without a call, or as the helper that TypeScript, esbuild, Babel and SWC compile that to.
  */
-const PRIVATE_FIELD = /\.#[\p{ID_Start}_$]|_(?:class_?)?private_?(?:field|add)/iu;
+const PRIVATE_FIELD =
+  /\.#[\p{ID_Continue}$]+(?![\p{ID_Continue}$(])|_(?:class_?)?private_?(?:field|add)/iu;
 
 function inspectPrototype(prototype: object | null): Inheritance {
   // Only the `Object.prototype` of a realm has this method of its own.
   if (prototype === null || Object.hasOwn(prototype, 'isPrototypeOf')) return NOTHING_INHERITED;
   const known = inheritances.get(prototype);
   if (known !== undefined) return known;
-  let { hidden, hasMethods } = inspectPrototype(Object.getPrototypeOf(prototype) as object | null);
+  let { hidden, getters, hasMethods } = inspectPrototype(
+    Object.getPrototypeOf(prototype) as object | null,
+  );
   for (const [name, member] of Object.entries(Object.getOwnPropertyDescriptors(prototype))) {
-    if (member.get !== undefined) hidden = `the getter ${JSON.stringify(name)}`;
+    if (member.get !== undefined) getters = [...getters, name];
     else if (typeof member.value !== 'function') {
       if (member.enumerable) hidden = `the inherited field ${JSON.stringify(name)}`;
     } else if (name !== 'constructor') hasMethods = true;
     else if (PRIVATE_FIELD.test(Function.prototype.toString.call(member.value)))
       hidden ??= 'private fields';
   }
-  const inheritance = { hidden, hasMethods };
+  const inheritance = { hidden, getters, hasMethods };
   inheritances.set(prototype, inheritance);
   return inheritance;
 }

@@ -2,6 +2,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { KvError } from '../../../core/errors.js';
+import { isObject } from '../checks.js';
 import { formatKey } from '../entry.js';
 import { decodeText, jsonCodec, jsonFormatOf, type Codec } from './codec.js';
 
@@ -10,8 +11,10 @@ const JSON_LITERAL = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /**
  * Whether reading `stored` gives the value that `codec` encodes as `expected`. Encodings are
- * compared, because a value may have state that a comparison of objects does not see. Throws
- * INVALID_ARGUMENT if reading has rounded a number, which may hide a difference.
+ * compared, because a value may have state that a comparison of objects does not see.
+ *
+ * Throws INVALID_ARGUMENT if the values are equal, but reading loses a part of `stored`. Another
+ * client may have changed that part, and the write would undo the change.
  */
 export function readsAs<V>(
   codec: Codec<V>,
@@ -31,18 +34,35 @@ export function readsAs<V>(
   const isSame = isJson
     ? isDeepStrictEqual(jsonCodec.decode(read), jsonCodec.decode(expected))
     : Buffer.compare(read, expected) === 0;
-  const rounded = isSame && findRoundedInteger(stored, read);
-  if (!rounded) return isSame;
-  const problem = `cannot be compared with the key ${formatKey(key)}, because reading rounds its integer ${rounded}; nothing was written`;
+  const loss = isSame ? describeLoss(stored, read) : undefined;
+  if (loss === undefined) return isSame;
+  const problem = `cannot be compared with the key ${formatKey(key)}, because reading it ${loss}; nothing was written`;
   throw new KvError('INVALID_ARGUMENT', `expect.value: ${problem}`, {
-    advice: 'Use kv.atomic, which keeps the digits, or expect the version of the entry.',
+    advice: 'Use kv.atomic, which keeps what the read loses, or expect the version of the entry.',
   });
 }
 
-/** Returns an integer of `stored` that JavaScript cannot hold, and that `read` lacks. */
-function findRoundedInteger(stored: Uint8Array, read: Uint8Array): string | undefined {
-  const kept = new Set(decodeText(read)?.match(JSON_LITERAL));
-  return decodeText(stored)
+/** Says what `read`, which is `stored` after decoding and encoding, may have lost. */
+function describeLoss(stored: Uint8Array, read: Uint8Array): string | undefined {
+  try {
+    if (!isPartOf(jsonCodec.decode(stored), jsonCodec.decode(read)))
+      return 'omits or converts a field';
+  } catch {
+    return 'and encoding it again gives other bytes';
+  }
+  const rounded = decodeText(stored)
     ?.match(JSON_LITERAL)
-    ?.find((text) => /^-?\d+$/.test(text) && !Number.isSafeInteger(+text) && !kept.has(text));
+    ?.find((text) => !text.startsWith('"') && digitsOf(text) !== digitsOf(String(Number(text))));
+  return rounded && `rounds the number ${rounded}`;
+}
+
+/** Whether `whole` has everything that `part` has. It may have more fields, such as defaults. */
+function isPartOf(part: unknown, whole: unknown): boolean {
+  if (!isObject(part) || !isObject(whole)) return part === whole;
+  return Object.entries(part).every(([name, field]) => isPartOf(field, Reflect.get(whole, name)));
+}
+
+/** Returns the significant digits of a number, such as `15` for `1.50e3`. */
+function digitsOf(text: string): string {
+  return text.replaceAll(/e.*|\D/gi, '').replaceAll(/^0+|0+$/g, '');
 }

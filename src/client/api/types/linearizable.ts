@@ -15,6 +15,8 @@ export type Expect<V> =
   | { readonly version: Version }
   /**
    * Matches if a read would return this value. The spacing and field order of JSON do not count.
+   * If the read loses a part of the stored value, such as a field that the schema omits or the
+   * digits of a large number, the call fails with INVALID_ARGUMENT.
    */
   | { readonly value: V }
   /** Matches a key that does not exist or has expired. */

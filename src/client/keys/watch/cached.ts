@@ -9,7 +9,12 @@ import { decodeText, bytesCodec } from '../../api/codecs/codec.js';
 import { prefixKey } from '../../api/stored-keys.js';
 import { callGuarded, createGuardedController } from '../../api/callback-errors.js';
 import { decodeValue } from '../../api/entry.js';
-import { checkOptions, listOptions } from '../../api/unknown-options.js';
+import {
+  checkListenerOptions,
+  checkNoExtra,
+  checkOptions,
+  listOptions,
+} from '../../api/unknown-options.js';
 import type { Cached, CachedOptions, PutChange, WatchChange } from '../../api/types/watches.js';
 import type { View } from '../view.js';
 import { WATCH } from './watch.js';
@@ -175,7 +180,8 @@ class Cache<V> implements Cached<V> {
     return size;
   }
 
-  get(key: string): V | undefined {
+  get(key: string, extra?: unknown): V | undefined {
+    checkNoExtra('cached.get', extra);
     this.#throwIfFailed();
     const entry = this.#ifVisible(this.#entries.get(key));
     if (entry?.bytes === undefined) return undefined;
@@ -185,7 +191,8 @@ class Cache<V> implements Cached<V> {
     return value;
   }
 
-  has(key: string): boolean {
+  has(key: string, extra?: unknown): boolean {
+    checkNoExtra('cached.has', extra);
     this.#throwIfFailed();
     return this.#ifVisible(this.#entries.get(key)) !== undefined;
   }
@@ -198,7 +205,8 @@ class Cache<V> implements Cached<V> {
     }
   }
 
-  async close(): Promise<void> {
+  async close(extra?: unknown): Promise<void> {
+    checkListenerOptions('cached.close', extra);
     this.#ended.abort();
     await this.#changes.return?.();
   }

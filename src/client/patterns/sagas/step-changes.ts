@@ -98,8 +98,8 @@ export class StepChanges<V> implements SagaChanges<V> {
     this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'queue', queue, data, options));
   }
 
-  append<E>(stream: StreamOf<E>, events: readonly E[], options?: never): void {
-    if (options !== undefined)
+  append<E>(stream: StreamOf<E>, events: readonly E[], options?: never, extra?: unknown): void {
+    if ((options ?? extra) !== undefined)
       throw invalidArgument('options', 'are not supported for an append in a saga');
     this.#requireOpenBuffer().inserts.push(createInsert(this.#view, 'stream', stream, events, {}));
   }

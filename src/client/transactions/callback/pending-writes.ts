@@ -37,7 +37,7 @@ interface Reader {
   read(name: string): Promise<ValueWithExpiry | undefined>;
 }
 
-const DELETE = { lifetime: {}, build: (): ItemWrite => ({ kind: 'delete' }) };
+const DELETION = { lifetime: {}, build: (): ItemWrite => ({ kind: 'delete' }) };
 
 export class PendingWrites {
   readonly #keys = new Map<string, BufferedKey>();
@@ -80,7 +80,7 @@ export class PendingWrites {
 
   delete(key: Uint8Array): void {
     this.editor.delete(key);
-    this.#keys.set(toLatin1(key), { originals: [], write: DELETE });
+    this.#keys.set(toLatin1(key), { originals: [], write: DELETION });
   }
 
   /** Returns the key's expiry for `keepTtl`, as of the writes so far. */

@@ -1,7 +1,7 @@
 // An update must give hidden fields back to the object that they were read from: its *original*.
 // But a clone, or a spread copy of an object that was not marked when it was read
 // (read-objects.ts), cannot be told from a new object. These heuristics guess from the field values
-// whether an object is such a copy. A guess may cause a warning or an error, but never changes what
+// whether an object is such a copy. A guess may cause an error, but never changes what
 // is stored.
 //
 // A node's `step` is its field name or array index. An original's `read` is the node that the

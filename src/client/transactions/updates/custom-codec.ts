@@ -4,7 +4,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { decodeText, jsonCodec, type Codec } from '../../api/codecs/codec.js';
 import { findLoss } from '../../api/codecs/lossy-json.js';
 import { decodeValue, encodeValue } from '../../api/entry.js';
-import { findReplaced, reportLost } from './hidden-fields.js';
+import { findReplaced, checkNotLost } from './hidden-fields.js';
 import { JsonMerge } from './json-merge.js';
 import { isSameJson, parseJsonTree, tryOrUndefined, type JsonNode } from './json-tree.js';
 import { PartMapping } from './part-mapping.js';
@@ -94,8 +94,8 @@ function mergeEncoded(
   const bytes = Buffer.from(merge.text);
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
-  merge.reportLosses();
-  reportLost(findReplaced(value, mapping), mapping, REPLACED_ADVICE);
+  merge.checkLosses();
+  checkNotLost(findReplaced(value, mapping), mapping, REPLACED_ADVICE);
   return bytes;
 }
 

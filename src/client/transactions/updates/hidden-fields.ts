@@ -1,4 +1,4 @@
-// Detects updates that lose hidden fields, or may attach them to the wrong object, and warns about
+// Detects updates that lose hidden fields, or may attach them to the wrong object, and refuses
 // them or refuses them. Nothing here changes what is stored.
 //
 // A written object's *original* is the object that the callback read and made it from. The written
@@ -34,12 +34,12 @@ const LATE_MOVE_ADVICE =
  * Checks one put. The mapping with which the put was encoded differs from the mapping of the whole
  * update if the callback read the key again before it ended.
  */
-export function reportHiddenFields(
+export function checkPut(
   value: NewValue,
   putMapping: PartMapping,
   updateMapping: PartMapping,
 ): void {
-  reportLost(findReplaced(value, putMapping), updateMapping);
+  checkNotLost(findReplaced(value, putMapping), updateMapping);
   // These objects were encoded as copies, but the callback may have removed their originals later.
   const nodes = putMapping === updateMapping ? [] : value.identities.keys();
   const copied = [...nodes].flatMap((node) => {
@@ -48,8 +48,8 @@ export function reportHiddenFields(
       ? []
       : [original];
   });
-  reportLost(copied, updateMapping, LATE_MOVE_ADVICE);
-  reportUnclearMove(value, putMapping);
+  checkNotLost(copied, updateMapping, LATE_MOVE_ADVICE);
+  checkMoves(value, putMapping);
 }
 
 /**
@@ -80,7 +80,7 @@ export function findReplaced({ next, base }: NewValue, mapping: PartMapping): Or
 
 /**
  * Returns the `removed` items of an array that an `added` item seems to replace. Merely removing an
- * item drops its hidden fields on purpose, and needs no warning.
+ * item drops its hidden fields on purpose.
  */
 function findReplacedItems(
   added: JsonNode[],
@@ -112,7 +112,7 @@ function findReplacedItems(
 }
 
 /** Reports a hidden field of `originals` that is no longer stored anywhere. */
-export function reportLost(
+export function checkNotLost(
   originals: readonly OriginalPart[],
   mapping: PartMapping,
   advice = REPLACED_ADVICE,
@@ -120,12 +120,12 @@ export function reportLost(
   const parts = new Set(originals);
   for (const part of parts) {
     if (!part.hidesData || mapping.isKept(part)) continue;
-    if (part.hidden?.[0]) return reportDropped(part.hidden[0], advice);
+    if (part.hidden?.[0]) return refuseDropped(part.hidden[0], advice);
     for (const child of part.children) parts.add(child);
   }
 }
 
-export function reportDropped(node: JsonNode, advice = NO_SCHEMA_ADVICE): void {
+export function refuseDropped(node: JsonNode, advice = NO_SCHEMA_ADVICE): void {
   const problem = 'is stored but unknown to the schema, and this update drops it';
   throw invalidValueError(node, problem, advice);
 }
@@ -140,7 +140,7 @@ export function reportDropped(node: JsonNode, advice = NO_SCHEMA_ADVICE): void {
  *   callback removes Ann and renumbers the list to `[{ id: 1, name: 'Bo' }]`. Bo would inherit the
  *   hidden `role`.
  */
-function reportUnclearMove({ next, base, otherValues }: NewValue, mapping: PartMapping): void {
+function checkMoves({ next, base, otherValues }: NewValue, mapping: PartMapping): void {
   const { identities, inheritsFrom, originals } = mapping;
   // The objects that the callback has read and put in another place, with their descendants.
   const moved = new Set([...mapping.relocated].filter((node) => identities.has(node)));
@@ -148,7 +148,7 @@ function reportUnclearMove({ next, base, otherValues }: NewValue, mapping: PartM
   const movedOriginals = new Set(Array.from(moved, (node) => originals.get(node)));
   const isNew = (one: JsonNode) =>
     !identities.has(one) && !isSameJson(one, originals.get(one)?.read);
-  const report = (field: JsonNode | undefined) => field && reportAmbiguity(field, UNCLEAR_MOVE);
+  const report = (field: JsonNode | undefined) => field && refuseAmbiguity(field, UNCLEAR_MOVE);
   // Whether a hidden field that `node` would get was not stored in that very object.
   const isFromOtherObject = (node: JsonNode) => (field: JsonNode) =>
     !identities.has(node) || field.parent !== originals.get(node)?.stored;
@@ -204,7 +204,7 @@ function reportUnclearMove({ next, base, otherValues }: NewValue, mapping: PartM
 
 const isUntracked = ({ fields, hasHiddenFields }: OriginalPart) => !!fields && !hasHiddenFields;
 
-export function reportAmbiguity(node: JsonNode, problem: string): void {
+export function refuseAmbiguity(node: JsonNode, problem: string): void {
   throw invalidValueError(node, problem, AMBIGUITY_ADVICE);
 }
 

@@ -11,7 +11,7 @@
 // *opaque* if its stored form can be kept only as a whole.
 
 import { checkLossless } from '../../api/codecs/lossy-json.js';
-import { invalidValueError, reportAmbiguity, reportDropped } from './hidden-fields.js';
+import { invalidValueError, refuseAmbiguity, refuseDropped } from './hidden-fields.js';
 import { formatField, isSameJson, normalize, type JsonNode } from './json-tree.js';
 import { isInPlace, isSubstantiallyConverted } from './copy-heuristics.js';
 import type { PartMapping } from './part-mapping.js';
@@ -69,16 +69,24 @@ export class JsonMerge {
   }
 
   /**
-   * Warns or throws if `text` loses data, or rests on a guess. Call it only for the final merge.
+   * Throws if `text` loses data, or rests on a guess. Call it only for the final merge.
    */
-  reportLosses(): void {
-    this.#reportPossibleCopies();
+  checkLosses(): void {
+    this.#checkPossibleCopies();
     if (this.#ambiguous) {
       const problem = `is ${this.#ambiguous.text}, which this update has read from several different stored values`;
       throw invalidValueError(this.#ambiguous, problem, AMBIGUOUS_ADVICE);
     }
-    for (const { value, path } of this.#nonJson) checkLossless(value, path);
-    if (this.dropped) reportDropped(this.dropped);
+    for (const node of this.#nonJson) {
+      if (node.value === undefined)
+        throw invalidValueError(
+          node,
+          'is undefined, which JSON cannot represent',
+          'Store null in its place.',
+        );
+      checkLossless(node.value, node.path);
+    }
+    if (this.dropped) refuseDropped(this.dropped);
   }
 
   /**
@@ -90,7 +98,7 @@ export class JsonMerge {
    * - A schema reads `"state":"archived"` as its fallback `'draft'`, and the callback moves a clone
    *   of the object. The clone is written as it was read, so `"archived"` is lost.
    */
-  #reportPossibleCopies(): void {
+  #checkPossibleCopies(): void {
     const { originals, relocated } = this.mapping;
     // Whether the field's object looks like the object from which its original was read.
     const isEdit = (node: JsonNode) =>
@@ -132,7 +140,7 @@ export class JsonMerge {
           const hasUnknownSource =
             !id && (!original || (relocated.has(parent) && isSubstantiallyConverted(original)));
           if (losesStoredForm || (hasLostFallback && hasUnknownSource))
-            reportAmbiguity(node, MAY_BE_FALLBACK);
+            refuseAmbiguity(node, MAY_BE_FALLBACK);
         } else if (storedForms.size > 1) this.#ambiguous ??= node;
         else if (node.isJson && sources.length > 0) {
           // Written in a converted field's stored form, which is wrong if the value is new.
@@ -141,7 +149,7 @@ export class JsonMerge {
             (original
               ? isEdit(node)
               : !sourceIdentifiers.has(id) && !sourceIdentifiers.has(undefined));
-          if (isNew) reportAmbiguity(node, MAY_BE_CONVERTED);
+          if (isNew) refuseAmbiguity(node, MAY_BE_CONVERTED);
         }
       }
     }

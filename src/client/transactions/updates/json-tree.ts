@@ -139,7 +139,7 @@ export function describeValue(value: unknown, parent?: JsonNode, step: Step = ''
   const toJSON: unknown = typeof value === 'object' && value && Reflect.get(value, 'toJSON');
   const hasToJson = typeof toJSON === 'function' && !ArrayBuffer.isView(value);
   const json: unknown = hasToJson ? toJSON.call(value, String(step)) : value;
-  if (Array.isArray(json)) {
+  if (Array.isArray(json) && !findHiddenContent(json)) {
     node.items = Array.from(json, (item, index) => describeValue(item, node, index));
   } else if (hasFields(json)) {
     node.fields = new Map();

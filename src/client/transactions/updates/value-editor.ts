@@ -27,7 +27,7 @@ import {
   encodeWithCustomCodec,
   isJsonContainer,
 } from './custom-codec.js';
-import { reportHiddenFields } from './hidden-fields.js';
+import { checkPut } from './hidden-fields.js';
 import { checkItemOrder } from './item-order.js';
 import { JsonMerge } from './json-merge.js';
 import { describeValue, isSameJson, minify, tryOrUndefined, type JsonNode } from './json-tree.js';
@@ -164,8 +164,8 @@ export class ValueEditor {
       return;
     const mapping = this.#mapAllPuts();
     for (const { put, finalPuts } of this.#keys?.values() ?? []) {
-      for (const one of finalPuts) reportHiddenFields(one, one.mapping, mapping);
-      if (put) reportHiddenFields(put, mapping, mapping);
+      for (const one of finalPuts) checkPut(one, one.mapping, mapping);
+      if (put) checkPut(put, mapping, mapping);
     }
   }
 
@@ -210,7 +210,7 @@ export class ValueEditor {
       const verify = () => (format === true ? first : new SchemaMerge(first, codec).run());
       // An update that changes nothing does not fail, whatever the schema does.
       const merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
-      merge.reportLosses();
+      merge.checkLosses();
       const text = jsonRead && merge.text === base?.stored?.text ? jsonRead.text : merge.text;
       return { bytes: this.#checkSize(Buffer.from(text)), isUntouched };
     };
