@@ -133,7 +133,7 @@ export class KeyvQuorate {
   async clear(): Promise<void> {
     // Keyv 4 and 5 do not say which instance is calling.
     if (this.#isShared) {
-      const problem = 'serves several namespaces, and clear would delete the keys of all';
+      const problem = 'serves several namespaces, and clear would empty all of them';
       throw invalidArgument('store', `${problem}. Create a new KeyvQuorate for each Keyv`);
     }
     await this.#namespaceViews().order.clear();
