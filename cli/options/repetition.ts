@@ -7,7 +7,7 @@ import { usageError } from '../output/failure.js';
 export class ListOption extends Option {
   constructor(flags: string, description: string, parse = (text: string): string[] => [text]) {
     super(flags, `${description} (repeatable)`);
-    this.argParser((text, earlier: readonly string[] = []) => [...earlier, ...parse(text)]);
+    this.argParser((text, earlier?: readonly string[]) => [...(earlier ?? []), ...parse(text)]);
   }
 }
 

@@ -94,7 +94,7 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
       if (saved === undefined) continue;
       keys++;
       // Only a single prefix can be renamed, so with several, the key is the one in the backup.
-      const prefix = findPrefixOf(latin1Key, job.requested) ?? (job.requested[0] as string);
+      const prefix = findPrefixOf(latin1Key, job.requested) ?? job.requested[0] ?? '';
       if (valueToPut(job, saved) === undefined) expired.get(prefix)?.add(latin1Key);
       else restorable.add(prefix);
       const problem = findEntryProblem(saved, limits);

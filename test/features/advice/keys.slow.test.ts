@@ -320,7 +320,7 @@ test('a del --prefix that was interrupted deletes the rest when repeated, and no
   await putAll({ k0: 'stays' });
   const stopped = deleteByPrefix(
     kv.withCodec(bytesCodec),
-    Buffer.from('k/'),
+    [Buffer.from('k/')],
     AbortSignal.abort('SIGINT'),
   );
   await expect(stopped).rejects.toMatchObject({

@@ -167,8 +167,9 @@ test('every route that writes looks at its Idempotency-Key', async () => {
   expect(Object.entries(statuses).filter(([, status]) => status !== 422)).toEqual([]);
 });
 
+const acquire = (via: number) => send(via, 'acquire', 'POST /v1/locks/once?ttl=1h');
+
 test('repeats get the same lock while it is held, and never take it again', async () => {
-  const acquire = (via: number) => send(via, 'acquire', 'POST /v1/locks/once?ttl=1h');
   const { token } = (await acquire(0)).json;
   expect(await acquire(1)).toMatchObject({
     json: { token },
@@ -193,9 +194,10 @@ test('a request for a lock that was held can be repeated', async () => {
   expect((await send(1, 'busy', 'POST /v1/locks/busy')).status).toBe(200);
 });
 
+const claim = (via: number) => send(via, 'claim', 'POST /v1/jobs/claims?lease=1h&wait=60s');
+
 test('claims that race get the same job, and the other jobs lose no attempt', async () => {
   for (const data of [1, 2, 3, 4]) await kv.queue('claims').add(data);
-  const claim = (via: number) => send(via, 'claim', 'POST /v1/jobs/claims?lease=1h&wait=60s');
   const [first, ...others] = await Promise.all([0, 1, 2, 3].map(claim));
   for (const { text } of others) expect(text).toBe(first?.text);
   for (let left = 3; left > 0; left--)

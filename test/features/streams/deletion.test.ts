@@ -29,7 +29,11 @@ const DELETIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   'stream.delete': (kv) => kv.stream('s').delete(),
   deletePrefix: (kv) => kv.deletePrefix('stream/s/#'),
   'kvctl del --prefix': (kv) =>
-    deleteByPrefix(kv.withCodec(bytesCodec), Buffer.from('stream/'), new AbortController().signal),
+    deleteByPrefix(
+      kv.withCodec(bytesCodec),
+      [Buffer.from('stream/')],
+      new AbortController().signal,
+    ),
 };
 
 /** Appends each event to the key `model`, which so shows every event that was applied, in order. */
