@@ -44,15 +44,6 @@ const CAS_OPTIONS = listOptions<CasOptions<unknown>>()(
   'lockAge',
 );
 
-/** Throws if a method that returns only values is asked for a receipt. */
-export function checkNoReceipt(
-  method: string,
-  options: Pick<ReadOptions, 'receipt'> | undefined,
-): void {
-  if (options?.receipt !== true) return;
-  throw invalidArgument('receipt', `is not part of what ${method} returns. Call getEntry`);
-}
-
 export function getKey<V, R>(
   view: View<V>,
   method: string,
@@ -63,7 +54,6 @@ export function getKey<V, R>(
   const result = new PromisedResult<R | undefined>();
   try {
     checkOptions(method, GET_OPTIONS, options);
-    if (method === 'get') checkNoReceipt(method, options);
     const plan = view.buildPlan(view.profile.read, options);
     const rejection = rejectIfFull(view.connection, /* trace span */ 'get', plan);
     if (rejection !== undefined) return rejection;

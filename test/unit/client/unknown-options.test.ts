@@ -161,9 +161,6 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
     'transaction.check: unknown option "ttlMs"',
     (kv) => kv.transaction().check('k', 'absent', { ttlMs: 1 }),
   ],
-  ['receipt: is not part of what get returns', (kv) => kv.get('k', { receipt: true })],
-  ['what getMany returns', (kv) => kv.getMany(['k'], { receipt: true })],
-  ['what session.get returns', (kv) => kv.session().get('k', { receipt: true })],
   [
     'cached.get: unknown option "consistency"',
     async (kv) => {

@@ -38,7 +38,7 @@ export interface ReadOptions extends RequestOptions {
    * new, so you can use it for monotonic reads. Default: any version.
    */
   readonly minVersion?: Version | undefined;
-  /** Reports which replicas responded, in the result of `getEntry`. Default: false. */
+  /** Reports which replicas responded, in {@link Entry.receipt}. Default: false. */
   readonly receipt?: boolean | undefined;
 }
 

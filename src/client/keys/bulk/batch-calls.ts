@@ -25,7 +25,7 @@ import {
   checkNoExtra,
 } from '../../api/unknown-options.js';
 import { ClientWrite } from '../../requests/requests.js';
-import { checkNoReceipt, GET_OPTIONS, PUT_OPTIONS } from '../single-key.js';
+import { GET_OPTIONS, PUT_OPTIONS } from '../single-key.js';
 import type { View } from '../view.js';
 import { Batch, throwFirstFailure } from './batch.js';
 
@@ -51,7 +51,6 @@ export async function getMany<V>(
   options?: ReadOptions,
 ): Promise<(V | undefined)[]> {
   checkOptions('getMany', GET_OPTIONS, options);
-  checkNoReceipt('getMany', options);
   const plan = view.buildPlan(view.profile.read, options);
   const rejection = rejectIfFull(view.connection, 'get', plan);
   if (rejection !== undefined) return rejection;

@@ -24,7 +24,6 @@ import { getRequestState } from '../../requests/request-state.js';
 import { PromisedResult, type RecordReader } from '../../requests/requests.js';
 import { throwIfCancelled } from '../../../core/signals.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from '../../api/types/patterns.js';
-import { checkNoReceipt } from '../single-key.js';
 import type { View } from '../view.js';
 import { isOnMajority, SeenVersions, type SeenKey } from './seen-versions.js';
 import {
@@ -98,7 +97,6 @@ export class SessionKv<V> implements KvSession<V> {
 
   async get(key: Key, options?: SessionReadOptions, extra?: unknown): Promise<V | undefined> {
     checkNothingAfter('session.get', extra);
-    checkNoReceipt('session.get', options);
     return (await this.getEntry(key, options))?.value;
   }
 
