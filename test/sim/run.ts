@@ -238,8 +238,7 @@ async function runPhases(
     ),
   );
   // An early fault can keep a new cluster from enabling transactions for the whole run.
-  const mayTransact = world.nodes.every(({ knows }) => knows.includes('transactions'));
-  if (mayTransact && (shape.favorsTransactions || shape.upgrades))
+  if (shape.favorsTransactions || shape.upgrades)
     await until(world, 'transactions are enabled', START_WITHIN_MS, () => hasTransactions(world));
   const clients = Array.from({ length: shape.clients }, (_, i) => world.addClient(shape.nodes + i));
   for (const client of await Promise.all(clients)) world.startWorkload(client);

@@ -9,7 +9,7 @@ import type { Data, Store, Task } from './task.js';
 
 /**
  * Nearly the maximum, because etcd's client has no deadline, and a slow operation should show in
- * the p99. The SDK of 0.10.0 can round the maximum of 60,000 up, and then refuses it.
+ * the p99.
  */
 export const TIMEOUT_MS = 59_000;
 

@@ -129,7 +129,7 @@ function isQuorum(ids: readonly string[], nodes: readonly SimNode[]): boolean {
 export const UPGRADE_DEFECTS: readonly KnownDefect[] = [
   {
     name: 'finalizing does not wait until every member has written its features',
-    shownBy: 4,
+    shownBy: 7,
     laws: ['safe-finalize'],
     faults: ['disk-full'],
     nodes: 3,
@@ -138,7 +138,9 @@ export const UPGRADE_DEFECTS: readonly KnownDefect[] = [
       wrapPeer(peer, {
         async callRpc(kind, request, deadlineMs) {
           const answer = await peer.callRpc(kind, request, deadlineMs);
-          if (kind !== 'finalize') return answer;
+          // The earlier release must still finalize its own features, or no run would begin.
+          const { needs = [] } = request as Partial<FinalizedFeatures>;
+          if (kind !== 'finalize' || !needs.includes(STAGED_COMMITS_FEATURE)) return answer;
           const features = { knows: KNOWN_FEATURES, needs: [], final: [] };
           return { kind: 'reply', features, isNew: false } as typeof answer;
         },

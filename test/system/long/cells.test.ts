@@ -50,7 +50,9 @@ test('added cells survive restarts and membership changes', async () => {
     await untilReady(cluster.nodes.filter(({ id }) => id !== nonMember));
   };
   await restartAll('n7');
-  expect(await runOn(n1, 'cluster replace n6 --with n7')).toMatch(/^0: .*n7 joins with 122 /s);
+  expect(await runOn(n1, 'cluster replace n6 --with n7')).toMatch(
+    /^0: .*n7 joins cell:2 with 122 /s,
+  );
   expect(await countOn(n1)).toBe(KEY_COUNT);
 
   await restartAll('n6');

@@ -44,7 +44,7 @@ function plantLoop(): string {
     symlinkSync(join(ROOT, name), join(copy, name));
   mkdirSync(join(copy, 'cluster/docs'), { recursive: true });
   // A note about an earlier release must not excuse the increase.
-  writeFileSync(join(copy, 'cluster/docs/releases.md'), '\n## 0.10.0\n`put-1` got dearer.');
+  writeFileSync(join(copy, 'cluster/docs/releases.md'), '\n## 0.11.0\n`put-1` got dearer.');
   const file = join(copy, 'dist/src/core/records/record.js');
   const planted = readFileSync(file, 'utf8').replace(
     /function encodeRecord\(.*\{/,

@@ -30,7 +30,9 @@ test('a cluster of the latest release moves to TLS, back, and to TLS for good, a
       node.program = phase === 'released' ? kvctlOf(checkout) : KVCTL;
       node.clientIdentity = phase === 'released' ? '' : admin;
       const secure = `--identity '${join(folder, `${node.id}.pem`)}'`;
-      node.launch(`exec "$@" ${{ released: '', mixed: `${secure} --insecure`, secure }[phase]}`);
+      node.launch(
+        `exec "$@" ${{ released: '--insecure', mixed: `${secure} --insecure`, secure }[phase]}`,
+      );
       await cluster.ready();
       await load.goesOn();
     }
@@ -59,5 +61,5 @@ test('a cluster of the latest release moves to TLS, back, and to TLS for good, a
   expect([plain, trial, secured].flatMap(({ failures }) => failures)).toEqual([]);
   await expect(
     released.connect({ endpoints: cluster.endpoints, connectTimeoutMs: 500 }),
-  ).rejects.toMatchObject({ code: 'UNAVAILABLE' });
+  ).rejects.toMatchObject({ code: 'UNAUTHENTICATED' });
 });
