@@ -33,8 +33,9 @@ export function testApplicationOf(release: Release): void {
     });
     await using kv = await connect({ endpoints, identity: fileOf('admin'), ...PATIENT });
     await continueWork(kv, async (saga) => {
-      await using _resumer = saga.resume();
+      await using resumer = saga.resume();
       await eventually('it is done', async () => (await saga.status('half'))?.state === 'done');
+      await resumer.stop();
     });
   });
 
@@ -59,11 +60,12 @@ async function continueQueue(kv: Kv<string>): Promise<void> {
   ]);
   for (const { id } of letters) await queue.retry(id);
   const attempts: string[] = [];
-  await using _worker = queue.work((data, { attempt }) => void attempts.push(`${data} ${attempt}`));
+  await using worker = queue.work((data, { attempt }) => void attempts.push(`${data} ${attempt}`));
   await eventually('only the delayed job remains', async () => {
     const { waiting, running, delayed, dead } = await queue.stats();
     return attempts.length >= 5 && waiting + running + dead === 0 && delayed === 1;
   });
+  await worker.stop();
   expect(attempts.sort()).toEqual(['dead 1', 'due 1', 'retried 2', 'running 2', 'waiting 1']);
 }
 

@@ -63,8 +63,9 @@ async function fillQueue(kv: Kv): Promise<void> {
       hasFailed = true;
       throw new Error('rejected');
     };
-    await using _worker = queue.work(fail, { ...QUIET, retries, backoffMs: HOUR_MS });
+    const worker = queue.work(fail, { ...QUIET, retries, backoffMs: HOUR_MS });
     await eventually(`the job is ${data}`, () => hasFailed);
+    await worker.stop();
   }
   await queue.add('running');
   queue.work((_data, { signal }) => untilAborted(signal), { ...QUIET, leaseMs: LEASE_MS });
@@ -107,11 +108,12 @@ async function consumeStream(kv: Kv): Promise<void> {
   const stream = kv.stream<string>('cart');
   await stream.append(['a', 'b']);
   if (typeof stream.consume === 'function') {
-    await using _consumer = stream.consume('contents', {
+    const consumer = stream.consume('contents', {
       apply: async ({ event }, tx) =>
         tx.put('contents', `${(await tx.get('contents')) ?? ''}${event}`),
     });
     await eventually('both are applied', async () => (await kv.get('contents')) === 'ab');
+    await consumer.stop();
   }
   await stream.append(['c']);
 }

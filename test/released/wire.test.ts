@@ -19,11 +19,12 @@ import { ReleasedWire, type Form } from './wire-form.js';
 
 const wire = new ReleasedWire(readReleased(LATEST, 'quorate.proto'));
 const exchanges = readExchanges(readReleased(LATEST, 'wire.txt'));
+const greetingOn = (service: Exchange['service']): Exchange =>
+  exchanges.find((each) => each.service === service && each.name === 'greeting') as Exchange;
+const named = (name: string): Exchange =>
+  exchanges.find((each) => each.service === 'Kv' && each.name === name) as Exchange;
 
 describe('with the recorded messages of the latest release', () => {
-  const greetingOn = (service: Exchange['service']): Exchange =>
-    exchanges.find((each) => each.service === service && each.name === 'greeting') as Exchange;
-
   describe.each(['Kv', 'Peer'] as const)('on the channel of %s', (service) => {
     // The relay responds to greetings, and to an SDK's pings, without forwarding them.
     const notForwarded = service === 'Kv' ? ['greeting', 'CALL_PING'] : ['greeting'];
@@ -73,8 +74,6 @@ describe('with the recorded messages of the latest release', () => {
 });
 
 test("today's SDK sends the ping of the latest release, and understands its response", async () => {
-  const named = (name: string): Exchange =>
-    exchanges.find((each) => each.service === 'Kv' && each.name === name) as Exchange;
   const ping = named('CALL_PING');
   const node = new PlayedNode(wire, named('greeting'));
   const [link] = await openLink(await node.listen());

@@ -229,9 +229,9 @@ export async function sessions(kv: Kv): Promise<void> {
   const first: Q.KvSession<string> = kv.session();
   await first.put('session', 'mine', lifetime);
   const options: Q.SessionOptions = { token: await first.token(), maxStaleMs: 1_000 };
-  const read: Q.SessionReadOptions = { ...within, zone: 'z1', receipt: true, maxStaleMs: 1_000 };
+  const reading: Q.SessionReadOptions = { ...within, zone: 'z1', receipt: true, maxStaleMs: 1_000 };
   const second = kv.session(options);
-  assert.equal((await second.getEntry('session', read))?.value, 'mine');
+  assert.equal((await second.getEntry('session', reading))?.value, 'mine');
   await second.delete('session', within);
   assert.equal(await kv.session(await second.token()).get('session'), undefined);
 }

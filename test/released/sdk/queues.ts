@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { KvError } from 'quorate';
+import type { KvError } from 'quorate';
 import type * as Q from 'quorate';
 import { all, HOUR_MS, until, WORDS, type Kv } from './shared.js';
 

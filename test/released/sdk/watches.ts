@@ -35,7 +35,7 @@ export async function watches(kv: Kv): Promise<void> {
   }
 }
 
-export async function cached(kv: Kv): Promise<void> {
+export async function cachedChanges(kv: Kv): Promise<void> {
   const changes: [string, string | undefined][] = [];
   const options: Q.CachedOptions<string> = {
     prefix: 'c/',

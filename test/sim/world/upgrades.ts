@@ -90,13 +90,14 @@ function finalize({ node, clock }: SimNode, dead: readonly SimNode[] = []): void
     });
 }
 
+const findNew = (features: readonly string[]) => listMissing(WITHOUT_STAGES, features);
+
 function brokenLaw(
   world: World,
   wasAsked: boolean,
   declared: ReadonlySet<string>,
 ): string | undefined {
   const { nodes, forgot } = world;
-  const findNew = (features: readonly string[]) => listMissing(WITHOUT_STAGES, features);
   const final = findNew(nodes.flatMap(({ node }) => node?.replica.features.report.final ?? []));
   const open: string[] = [];
   for (const { id, disk, node } of nodes) {

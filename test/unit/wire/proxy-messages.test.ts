@@ -6,7 +6,11 @@ import { createServer, type AddressInfo, type Server } from 'node:net';
 import { expect, onTestFinished, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { connect } from '../../../src/index.js';
-import { DEFAULT_CALL_OPTIONS, type LinkState } from '../../../src/io/messages/link.js';
+import {
+  KNOWN_FEATURES,
+  DEFAULT_CALL_OPTIONS,
+  type LinkState,
+} from '../../../src/io/messages/link.js';
 import { systemClock as clock } from '../../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../../src/io/ports/random.js';
 import { systemTimers as timers } from '../../../src/io/ports/timers.js';
@@ -14,7 +18,6 @@ import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 import { welcomeToWire } from '../../../src/wire/messages/codec.js';
-import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { PROTOCOL_VERSION } from '../../../src/wire/messages/messages.js';
 import { until, welcomeOf } from '../../support/fake-node.js';
 
