@@ -154,6 +154,6 @@ function columnError(line: number, problem: string, columns: readonly string[]) 
   const more = columns.length > shown.length ? ', …' : '';
   return new UnreadableInputError(
     printable(`line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`),
-    'Check the field names in --key and the other options. If the columns above are not split correctly, specify --separator. If the file has no header, name its columns, as in --columns id,name.',
+    "Name the key's column, as in --key 'user/{id}', and check the field names in the other options. If the columns above are not split correctly, specify --separator. If the file has no header, name its columns, as in --columns id,name.",
   );
 }

@@ -7,6 +7,9 @@ import { isReserved } from '../../src/core/reserved-keys.js';
 import { compareKeys, hasPrefix } from '../../src/core/scans/key-range.js';
 import { usageError } from '../output/failure.js';
 import { keyArgument } from './settings.js';
+import { bytesToDisplay } from '../output/byte-text.js';
+import type { Kv } from '../../src/index.js';
+import { note } from '../output/output.js';
 
 /** The options of a command that takes several prefixes. */
 export interface PrefixListFlags {
@@ -46,4 +49,20 @@ export function checkPrefix<T extends Uint8Array>(field: string, prefix: T): T {
     );
   if (isReserved(prefix)) throw invalidArgument(field, 'is reserved for internal use');
   return prefix;
+}
+
+/** Warns of each of several prefixes that has no key. The total would hide a misspelled one. */
+export async function warnOfEmptyPrefixes(
+  kv: Kv<unknown>,
+  prefixes: readonly Uint8Array[],
+): Promise<void> {
+  if (prefixes.length < 2) return;
+  for (const prefix of prefixes) {
+    const keys = kv.scan({ prefix, limit: 1, keysOnly: true })[Symbol.asyncIterator]();
+    // A cluster that cannot answer fails the command itself, which also retries or salvages.
+    const first = await keys.next().catch(() => undefined);
+    if (first === undefined) return;
+    if (first.done === true) note(`warning: no key begins with ${bytesToDisplay(prefix)}`);
+    else await keys.return?.();
+  }
 }

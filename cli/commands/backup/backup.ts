@@ -22,7 +22,11 @@ import {
   resolveSettings,
   type Settings,
 } from '../../options/settings.js';
-import { parsePrefixList, type PrefixListFlags } from '../../options/prefixes.js';
+import {
+  warnOfEmptyPrefixes,
+  parsePrefixList,
+  type PrefixListFlags,
+} from '../../options/prefixes.js';
 import { ListOption } from '../../options/repetition.js';
 import { lockBackupFolder } from './backup-lock.js';
 import { backUp, backUpToPipe, type SavedBackup, type BackupSource } from './backup-run.js';
@@ -108,9 +112,11 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   const folder = openDiskFolder(path);
   if (options.checkLatest !== undefined)
     return checkLatestBackup(outputFormatOf(command), folder, options.checkLatest);
-  const prefix = toHeaderPrefix(parsePrefixList(options));
+  const prefixes = parsePrefixList(options);
+  const prefix = toHeaderPrefix(prefixes);
   const settings = resolveSettings(command);
   return withBackupContext(settings, async (context) => {
+    await warnOfEmptyPrefixes(context.kv, prefixes);
     if (path !== '-') await mkdir(path, { recursive: true, mode: 0o700 });
     await using _ = path === '-' ? undefined : await lockBackupFolder(path);
     const progress = new Progress({ verb: 'backed up', items: 'keys' });

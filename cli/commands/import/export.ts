@@ -16,7 +16,11 @@ import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/reco
 import { keyHexOption, type Settings } from '../../options/settings.js';
 import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { parsePrefixList, type PrefixListFlags } from '../../options/prefixes.js';
+import {
+  warnOfEmptyPrefixes,
+  parsePrefixList,
+  type PrefixListFlags,
+} from '../../options/prefixes.js';
 import { ListOption } from '../../options/repetition.js';
 
 interface ExportOptions extends PrefixListFlags {
@@ -94,6 +98,7 @@ Examples:
       });
       const prefixes = parsePrefixList(options);
       await withKv(settings, async (kv) => {
+        await warnOfEmptyPrefixes(kv, prefixes);
         // Look for locked keys before the scan. Afterward, a transaction may have ended although
         // the scan saved the old values of its keys.
         const lockWarning = options.salvage && (await describeLockedKeys(settings));

@@ -75,7 +75,7 @@ export class UnusedFields {
       this.#knownFields.add(name);
       droppedFields.push(name);
     }
-    if (droppedFields.length > 0) warnings.push(this.#formatDroppedWarning(droppedFields));
+    if (droppedFields.length > 0) warnings.push(this.#formatDroppedWarning(record, droppedFields));
     if (this.#reportedCount > MAX_REPORTED_FIELDS)
       warnings.push('additional unused fields are not listed');
     return warnings.map(printable);
@@ -139,10 +139,14 @@ export class UnusedFields {
     return this.#usedFields.some((used) => isLike(used) && fieldOf(record, [used]) === value);
   }
 
-  #formatDroppedWarning(names: readonly string[]): string {
+  #formatDroppedWarning(record: unknown, names: readonly string[]): string {
     const list = names.map((name) => `"${name}"`).join(', ');
     const fields = names.length === 1 ? `the field ${list} is` : `the fields ${list} are`;
-    const how = this.plan.key === undefined ? "give --key '{key}'" : 'leave out --value';
+    const keyOption =
+      fieldOf(record, ['key']) === undefined
+        ? "name the key's field, as in --key '{id}'. If the field names are the keys, add --keyed-by id"
+        : "give --key '{key}'";
+    const how = this.plan.key === undefined ? keyOption : 'leave out --value';
     return `${fields} not stored. To store whole records, ${how}`;
   }
 }

@@ -54,7 +54,11 @@ Examples:
         const prefixes = parsePrefixList(options);
         if (prefixes[0]?.length === 0)
           throw usageError('--prefix: must not be empty, because that would delete every key');
-        if (keyTexts.length > 0) throw usageError('--prefix cannot be combined with keys');
+        if (keyTexts.length > 0)
+          throw usageError(
+            '--prefix cannot be combined with keys',
+            'For several prefixes, repeat --prefix.',
+          );
         if (options.receipt === true)
           throw usageError('--receipt cannot be combined with --prefix');
         return (options.dryRun ? previewPrefix : deletePrefixAndPrint)(settings, prefixes);

@@ -96,6 +96,8 @@ export function buildKeyOnlyEntry(key: Uint8Array, header: Uint8Array): Entry<un
 /** Throws INVALID_ARGUMENT if `codec` lacks a method. */
 export function checkCodec<V>(codec: Codec<V>): Codec<V> {
   checkObject('codec', codec);
+  // A zod schema has `encode` and `decode` too.
+  if ('~standard' in codec) throw invalidArgument('codec', 'is a schema. Pass json(schema)');
   if (typeof codec.encode === 'function' && typeof codec.decode === 'function') return codec;
   throw invalidArgument('codec', 'must have encode and decode');
 }

@@ -10,6 +10,8 @@ let runningCount = 0;
 /** The update callback on the stack. It is synchronous, so it needs no async context. */
 let runningUpdate: { refusal?: KvError } | undefined;
 
+/** `tx.put` would otherwise remove the expiry that these methods keep. */
+const READ_AND_KEEP = 'tx.get, and tx.put with keepTtl: true';
 /** What a transaction offers instead of each method. */
 const REPLACEMENTS: Readonly<Record<string, string>> = {
   put: 'tx.put',
@@ -18,11 +20,11 @@ const REPLACEMENTS: Readonly<Record<string, string>> = {
   deletePrefix: 'tx.delete',
   batch: 'tx.put and tx.delete',
   cas: 'tx.get and tx.put',
-  atomic: 'tx.get and tx.put',
-  touch: 'tx.get and tx.put',
+  atomic: READ_AND_KEEP,
+  touch: 'tx.get, and tx.put with ttlMs',
   transaction: 'tx.get and tx.put',
   'transaction.commit': 'tx.get and tx.put',
-  'counter.add': 'tx.get and tx.put',
+  'counter.add': READ_AND_KEEP,
   'session.put': 'tx.put',
   'session.delete': 'tx.delete',
   'queue.add': 'tx.add',
@@ -114,7 +116,7 @@ export function refuseInCallback(method: string): KvError | undefined {
     : 'Call it before or afterwards';
   const message = `${method}: was called inside ${place}, which may run again; nothing was written. ${remedy}.`;
   const advice =
-    'Start background work, and writes that may be repeated, in kv.outside(() => ...).';
+    'For the keys of another namespace or codec, go through tx.in(thatKv). Start background work, and writes that may be repeated, in kv.outside(() => ...).';
   const refusal = new KvError('INVALID_ARGUMENT', message, { advice });
   if (runningUpdate) runningUpdate.refusal ??= refusal;
   else callback?.fail(refusal);

@@ -74,6 +74,7 @@ const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
   ['Only put, delete and cas can be retried with a version. Use kv.outcome instead.', 'version'],
   ['To keep an expiry, use kv.atomic.', 'keepttl'],
+  ['Retries are options of queue.work: retries and backoffMs.', 'attempts backoff'],
   ['Use kv.namespace(prefix).', 'prefix keyprefix namespace db'],
   ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],
 ];

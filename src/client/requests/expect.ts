@@ -34,6 +34,11 @@ export function encodeExpectOption<V>(
   }
   checkNames('expect', EXPECT_FIELDS, expect);
   if ('version' in expect) return expectVersion(checkVersion('expect.version', expect.version));
+  if (expect.value === undefined)
+    throw invalidArgument(
+      'expect.value',
+      "is undefined. For a key that does not exist, expect 'absent'",
+    );
   return encodeExpectation({ kind: 'value', value: encode(expect.value) });
 }
 

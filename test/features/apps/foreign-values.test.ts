@@ -143,6 +143,10 @@ describe('a value that JSON would lose', () => {
     ],
     [{ price: new Price() }, 'value.price is a Price with private fields'],
     [new (class Offer extends Price {})(), 'value is an Offer with private fields'],
+    [
+      runInNewContext('new (class Secret { id = 1; #unread = 1 })()') as unknown,
+      'a Secret with private fields',
+    ],
     [new Account(), 'value is an Account whose "balance" is not in its fields'],
     [
       new (class Rows extends Array {

@@ -156,6 +156,19 @@ test('backup, export, del and restore take several prefixes, which may overlap',
   expect(`${code} ${stderr}`).toMatch(/^1 .*OTHER_BACKUPS/s);
 });
 
+test('backup and export name a prefix without keys, which the total would hide', async () => {
+  await kv.put('audit/1', 'v');
+  const prefixes = ['--prefix', 'audit/', '--prefix', 'audti/'];
+  for (const command of [['export'], ['backup', join(cluster.folder, 'misspelled')]]) {
+    const { code, stderr } = await startAs('reader', ...command, ...prefixes).ended;
+    expect([code, stderr.match(/no key begins with [\w/]+/g)]).toEqual([
+      0,
+      ['no key begins with audti/'],
+    ]);
+  }
+  await kv.delete('audit/1');
+});
+
 test('--check-latest reports a backup that is too old, and nothing is restored from a damaged chain', async () => {
   const folder = join(cluster.folder, 'damaged');
   cpSync(FORMAT_1, folder, { recursive: true });

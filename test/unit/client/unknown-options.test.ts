@@ -169,6 +169,9 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
     },
   ],
   ['close: unexpected argument (string)', (kv) => kv.close('5s')],
+  ['Retries are options of queue.work', (kv) => kv.queue('q').add({}, { attempts: 3 })],
+  ["expect 'absent'", (kv) => kv.cas('k', { expect: { value: undefined } }, 1)],
+  ['Pass json(schema)', (kv) => kv.withCodec({ '~standard': {}, encode: same, decode: same })],
   ['close: unknown option "timeoutMs"', (kv) => kv.close({ timeoutMs: 1 })],
 ];
 

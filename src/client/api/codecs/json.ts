@@ -1,4 +1,4 @@
-import { invalidArgument } from '../../../core/errors.js';
+import { invalidArgument, KvError } from '../../../core/errors.js';
 import { checkNoExtra } from '../unknown-options.js';
 import { isThenable, jsonCodec, markAsJson, typeOf, type Codec } from './codec.js';
 import type { AsJson } from './as-json.js';
@@ -25,6 +25,8 @@ interface SchemaIssue {
 
 /** The maximum number of validation issues that an error message lists. */
 const MAX_LISTED_ISSUES = 3;
+const SCHEMA_ADVICE =
+  'Correct the value or the schema. A schema gets the value as JSON, in which a Date is text: use z.coerce.date() in zod, or v.toDate() in valibot.';
 
 /**
  * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.
@@ -70,7 +72,8 @@ export function parseWith<V>(schema: StandardSchema<V>, field: string, value: un
   const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
   const more = result.issues.length - listed.length;
   const rest = more > 0 ? `; and ${more} more` : '';
-  throw invalidArgument(field, `does not match the schema: ${listed.join('; ')}${rest}`);
+  const message = `${field}: does not match the schema: ${listed.join('; ')}${rest}`;
+  throw new KvError('INVALID_ARGUMENT', message, { advice: SCHEMA_ADVICE });
 }
 
 /** Formats an issue as in `address.street: must be a string`. */

@@ -136,11 +136,12 @@ interface Inheritance {
 const NOTHING_INHERITED: Inheritance = { hidden: undefined, getters: [], hasMethods: false };
 const inheritances = new WeakMap<object, Inheritance>();
 /**
- * Private fields cannot be reflected on, so they are found in the source of their class: as
- * `this.#name` without a call, or as the helper that TypeScript, esbuild, Babel and SWC compile that to.
+ * Private fields cannot be reflected on, so they are found in the source of their class:
+ * as a declaration, as `this.#name` without a call, or as the helper that TypeScript, esbuild,
+ * Babel and SWC compile them to.
  */
 const PRIVATE_FIELD =
-  /\.#[\p{ID_Continue}$]+(?![\p{ID_Continue}$(])|_(?:class_?)?private_?(?:field|add)/iu;
+  /\.#[\p{ID_Continue}$]+(?![\p{ID_Continue}$(])|[{};\n]\s*#[\p{ID_Continue}$]+\s*[=;}]|_(?:class_?)?private_?(?:field|add)/iu;
 
 function inspectPrototype(prototype: object | null): Inheritance {
   // Only the `Object.prototype` of a realm has this method of its own.

@@ -38,7 +38,7 @@ export function readsAs<V>(
   if (loss === undefined) return isSame;
   const problem = `cannot be compared with the key ${formatKey(key)}, because reading it ${loss}; nothing was written`;
   throw new KvError('INVALID_ARGUMENT', `expect.value: ${problem}`, {
-    advice: 'Use kv.atomic, which keeps what the read loses, or expect the version of the entry.',
+    advice: 'Use kv.atomic, which keeps what the read loses. A cas would replace the whole value.',
   });
 }
 
