@@ -37,10 +37,7 @@ export class SessionChanges {
   }
 }
 
-/**
- * Gives `stored` the fields in which `next` differs from any of its `earlier` states. A change inside
- * an object is made inside the stored one, and is dropped if another request has removed that.
- */
+/** Gives `stored` the top-level fields in which `next` differs from any of its `earlier` states. */
 function applyChanges(
   stored: SessionFields,
   earlier: readonly SessionFields[],
@@ -48,14 +45,34 @@ function applyChanges(
 ): SessionFields {
   const result = new Map(Object.entries(stored));
   for (const name of new Set([next, ...earlier].flatMap((each) => Object.keys(each)))) {
-    const [value, current] = [fieldOf(next, name), result.get(name)];
+    const value = fieldOf(next, name);
     const before = earlier.map((each) => fieldOf(each, name));
-    if (before.every((each) => isDeepStrictEqual(each, value))) continue;
-    if (value === undefined) result.delete(name);
-    else if (!hasFields(value) || !before.every(hasFields)) result.set(name, value);
-    else if (hasFields(current)) result.set(name, applyChanges(current, before, value));
+    if (!isUnchanged(value, before))
+      result.set(name, withoutRemoved(value, before, result.get(name)));
   }
   return Object.fromEntries(result);
+}
+
+/**
+ * Returns `value` without the parts that it has only carried along from `before`, and that another
+ * request has since deleted from `stored` or set to null. It takes nothing else from `stored`, which
+ * may describe another user by now.
+ */
+function withoutRemoved(value: unknown, before: readonly unknown[], stored: unknown): unknown {
+  const isEditedObject = hasFields(value) && before.every(hasFields);
+  if (stored === undefined || stored === null)
+    return isEditedObject || isUnchanged(value, before) ? stored : value;
+  if (!isEditedObject || !hasFields(stored)) return value;
+  return Object.fromEntries(
+    Object.entries(value).map(([name, field]) => {
+      const earlier = before.map((each) => fieldOf(each, name));
+      return [name, withoutRemoved(field, earlier, fieldOf(stored, name))];
+    }),
+  );
+}
+
+function isUnchanged(value: unknown, before: readonly unknown[]): boolean {
+  return before.every((each) => isDeepStrictEqual(each, value));
 }
 
 function fieldOf(fields: SessionFields, name: string): unknown {

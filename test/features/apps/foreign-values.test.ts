@@ -108,8 +108,8 @@ describe('a value that JSON would lose', () => {
     constructor() {
       balances.set(this, 5);
     }
-    get balance(): number | undefined {
-      return balances.get(this);
+    get balance(): number {
+      return balances.get(this) ?? 0;
     }
   }
   class Price {

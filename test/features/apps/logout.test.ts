@@ -168,6 +168,16 @@ test.each<[string, (own: Partial<Nested>) => unknown, unknown]>([
   expect(await other((own) => own['auth'])).toEqual(expected);
 });
 
+test('a field is never a mixture of two users', async () => {
+  const [one, other] = await startApp();
+  await one((own) => (own['auth'] = { id: 1, isVerified: false }));
+  await one(async (own) => {
+    await other((theirs) => (theirs['auth'] = { id: 2, isVerified: false }));
+    (own as unknown as Nested).auth['isVerified'] = true;
+  });
+  expect(await other((own) => own['auth'])).toEqual({ id: 1, isVerified: true });
+});
+
 test('a change whose save has failed is written by the next save', async () => {
   const [one] = await startApp();
   await one(logIn);

@@ -1,5 +1,6 @@
 // Finds data that `JSON.stringify` would drop or change, such as a Set, NaN or a private field.
 
+import { isDeepStrictEqual } from 'node:util';
 import { invalidArgument } from '../../../core/errors.js';
 import { tagOf } from '../../../core/realms.js';
 
@@ -109,20 +110,22 @@ export function findHiddenContent(value: object): Loss | undefined {
   return isOpaque ? createLoss(`${kind} without public fields`, CLASS_ADVICE) : undefined;
 }
 
-/** Whether a getter gives a value that it does not give on a copy of the object's fields. */
+/** Whether a getter gives another value on a copy of the object's fields. */
 function readsHiddenState(value: object, getter: string): boolean {
-  const givesValue = (object: object): boolean => {
+  const read = (object: object): unknown => {
     try {
-      return Reflect.get(object, getter) !== undefined;
+      return Reflect.get(object, getter);
     } catch {
-      return false;
+      return undefined;
     }
   };
   const fields = Array.isArray(value)
     ? [...(value as unknown[])]
     : Object.fromEntries(Object.entries(value));
   const copy = Object.setPrototypeOf(fields, Object.getPrototypeOf(value) as object) as object;
-  return !givesValue(copy) && givesValue(value);
+  const [first, ofCopy, second] = [read(value), read(copy), read(value)];
+  // A getter that varies by itself, as with the time, says nothing about the object's state.
+  return !isDeepStrictEqual(first, ofCopy) && isDeepStrictEqual(first, second);
 }
 
 /** What a prototype and its ancestors give to their instances. */

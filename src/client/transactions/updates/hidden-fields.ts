@@ -1,5 +1,5 @@
 // Detects updates that lose hidden fields, or may attach them to the wrong object, and refuses
-// them or refuses them. Nothing here changes what is stored.
+// them. Nothing here changes what is stored.
 //
 // A written object's *original* is the object that the callback read and made it from. The written
 // object *inherits* hidden fields if it is stored with them. A `PartMapping` records both
