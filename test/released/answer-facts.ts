@@ -32,7 +32,7 @@ const COMMAND_LINES = [
   'scan %',
   'scan % --keys-only',
   'batch FILE',
-  'import FILE --restart',
+  'import FILE --restart --allow-duplicates',
   'export - --prefix %',
   'bench --records 20 --operations 40 --warmup 1ms --prefix %bench/',
   'bench --workload cas --records 5 --in-flight 5 --operations 20 --warmup 1ms --prefix %bench/',

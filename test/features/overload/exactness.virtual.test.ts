@@ -3,12 +3,10 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import fc from 'fast-check';
-import { describe, expect, test, vi } from 'vitest';
-import { Connection } from '../../../src/client/connection/connection.js';
+import { describe, expect, test } from 'vitest';
 import { Keyspace } from '../../../src/client/keyspace.js';
-import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { compareVersions, versionBelow, type Version } from '../../../src/core/records/version.js';
-import { json, type Kv, type KvError } from '../../../src/index.js';
+import { DELETE, json, type Kv, type KvError, type UpdateResult } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -54,7 +52,7 @@ async function atomic(
     isTransaction,
     shareCommit,
   }: { keys: string[]; isTransaction: boolean; shareCommit: boolean },
-  update: (list: List) => List,
+  update: (list: List) => UpdateResult<number[]>,
   options: Parameters<Kv<unknown>['atomic']>[2],
 ) {
   if (isTransaction || keys.length > 1)
@@ -67,7 +65,7 @@ describe('calls that share a write', () => {
   const UPDATES = {
     push: (list: List = [], n: number) => (list.push(n), list),
     keep: (list: List) => list,
-    clear: () => undefined,
+    clear: () => DELETE,
     modifyAndThrow(list: List): List {
       list?.push(-1);
       throw new RangeError(JSON.stringify(list));
@@ -83,7 +81,7 @@ describe('calls that share a write', () => {
       'modifyAndThrow',
     ),
     ttlMs: fc.constantFrom(undefined, undefined, HOUR_MS, 2 * HOUR_MS),
-    keepTtl: fc.boolean(),
+    keepTtl: fc.constantFrom(undefined, true, false),
   });
   const anyCalls = fc
     .tuple(fc.array(anyCall, { maxLength: 10 }), fc.boolean())
@@ -254,7 +252,7 @@ describe('calls that share a write', () => {
         user.run('c', () =>
           kv.atomic('k', (names) => {
             stop.abort();
-            inner ??= kv.atomic('k', (later) => `${later}!`);
+            inner ??= kv.outside(() => kv.atomic('k', (later) => `${later}!`));
             return sign(names);
           }),
         ),
@@ -332,21 +330,11 @@ describe('calls that share a write', () => {
   );
 });
 
-describe('calls of all kinds, with any options', () => {
-  /** Options that these calls do not take. `used` stands for the version of an earlier write. */
-  const anyUnsupportedOptions = fc.record(
-    {
-      consistency: fc.constant('ONE'),
-      version: fc.constant('used'),
-      minVersion: fc.constant('used'),
-    },
-    { requiredKeys: [] },
-  );
+describe('calls of all kinds', () => {
   const anyCalls = fc.array(
     fc.record({
       kind: fc.constantFrom('add', 'add', 'add', 'double', 'commit', 'commit'),
       number: fc.integer({ min: 1, max: 3 }),
-      unsupported: anyUnsupportedOptions,
       timeoutMs: fc.constantFrom(undefined, 20_000, 30_000),
     }),
     { minLength: 3, maxLength: 8 },
@@ -354,20 +342,14 @@ describe('calls of all kinds, with any options', () => {
 
   /** Whether calls made at once have the results of the same calls made one by one. */
   async function matchesSequentialCalls(root: Kv<string>): Promise<boolean> {
-    const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
     let runs = 0;
     const law = fc.asyncProperty(anyCalls, async (calls) => {
       const play = async (isConcurrent: boolean) => {
         const kv = root.namespace(`${runs++}/`);
-        const { requestId } = await kv.put('k', '1', { consistency: 'LINEARIZABLE' });
-        const used = parseRequestId(requestId as string)?.version;
+        await kv.put('k', '1', { consistency: 'LINEARIZABLE' });
         const ends: Promise<unknown>[] = [];
-        for (const { kind, number, unsupported, timeoutMs } of calls) {
-          const given = Object.entries(unsupported).map(([name, value]) => [
-            name,
-            value === 'used' ? used : value,
-          ]);
-          const options = { ...(Object.fromEntries(given) as object), timeoutMs };
+        for (const { kind, number, timeoutMs } of calls) {
+          const options = { timeoutMs };
           const call = async () => {
             if (kind === 'add') return kv.counter('k').add(number, options);
             if (kind === 'double')
@@ -389,7 +371,6 @@ describe('calls of all kinds, with any options', () => {
     const commits = [2, 1, 2].map((number) => ({
       kind: 'commit' as const,
       number,
-      unsupported: {},
       timeoutMs: undefined,
     }));
     const { failed: isBroken } = await fc.check(law, {
@@ -398,7 +379,6 @@ describe('calls of all kinds, with any options', () => {
       endOnFailure: true,
       examples: [[commits]],
     });
-    warn.mockRestore();
     return !isBroken;
   }
 
@@ -408,21 +388,14 @@ describe('calls of all kinds, with any options', () => {
   );
 
   test(
-    'with the planted defect that an addition uses its version option, differ from calls made one by one',
+    'with the planted defect that combined additions all return the last sum, differ from calls made one by one',
     withDistantClient(async (kv) => {
-      let given: Version | undefined;
+      let latest: Promise<number>;
       around(Keyspace, 'counter', (counter, [key]) => {
         const original = counter(key);
-        const add: typeof original.add = (delta, options) => {
-          given = (options as { version?: Version }).version;
-          return original.add(delta, options);
-        };
+        const add: typeof original.add = (delta, options) =>
+          (latest = original.add(delta, options)).then(() => latest);
         return { ...original, add };
-      });
-      around(Connection, 'stamp', (stamp) => {
-        const version = given ?? stamp();
-        given = undefined;
-        return version;
       });
       expect(await matchesSequentialCalls(kv)).toBe(false);
     }),

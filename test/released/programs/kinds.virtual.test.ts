@@ -11,6 +11,7 @@ import { ApiTrace } from './api-trace.js';
 import { CALL_KINDS } from './kinds/all.js';
 import { drawProgram, type SeededProgram } from './program.js';
 import { runProgram } from './run.js';
+import { releasedFacts } from '../breaks.js';
 
 /** A cluster at normal speed. */
 const CONDITIONS = { slowness: 1, jitter: 0 };
@@ -36,7 +37,7 @@ function easyProgram(kinds: readonly string[], calls = 2): SeededProgram {
 
 // A comparison ignores callers that fail on the old build, so a kind that always fails tests
 // nothing.
-test('every kind of call succeeds, and together they call every method of the public API', async () => {
+test('every kind of call succeeds, and together they call every method of the latest release', async () => {
   const api = new ApiTrace();
   // At first, the trace must list the methods as uncalled, or the last assertion proves nothing.
   expect(api.uncalled()).toEqual(
@@ -49,7 +50,11 @@ test('every kind of call succeeds, and together they call every method of the pu
     return [...failures, ...lostLeases].map(({ firstMessage }) => `${kind}: ${firstMessage}`);
   });
   expect(errors).toEqual([]);
-  expect(api.uncalled(), 'Use these methods in test/released/programs/kinds/').toEqual([]);
+  // A program runs on both releases, so it cannot use a new method.
+  const released = new Set(releasedFacts('api.txt').map((fact) => /^[\w.]+/.exec(fact)?.[0]));
+  expect(released).toContain('Kv.get');
+  const uncalled = api.uncalled().filter((method) => released.has(method));
+  expect(uncalled, 'Use these methods in test/released/programs/kinds/').toEqual([]);
 });
 
 test('a program has the same results each time', async () => {
