@@ -137,7 +137,6 @@ async function applyAccess(
     return resultWithoutRevocations('skipped');
   }
 
-  // Fetches each node's status and the cluster's time. Throws if a node's release ignores roles.
   const { nodes, wallMs } = await fetchNodesAndTime(settings);
   // A revocation rejects the certificates of a name that start before some time. The plan needs to
   // know when the certificates of the members and of this command start, so that it revokes none of

@@ -79,9 +79,10 @@ type EntryPair = KeyedPair<KeyEntry, KeyEntry>;
 export async function checkRestore(job: RestoreJob): Promise<number> {
   const { limits, name: cluster, identity } = job.kv.cluster();
   const conflicts = new RestoreConflicts();
-  // The expired keys under each requested prefix, and the prefixes that also have other keys.
-  const expired = new Map(job.requested.map((prefix) => [prefix, new KeyCounter()]));
-  const restorable = new Set<string>();
+  // The selected keys or prefixes that have no value to restore so far, with their expired keys.
+  const unrestorable = new Map(
+    [...(job.keys ?? job.prefixes)].map((selected) => [selected, new KeyCounter()]),
+  );
   let keys = 0;
   for await (const pairs of mergeKeys(
     readBackupEntries(job),
@@ -93,24 +94,17 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
         (saved === undefined ? conflicts.extra : conflicts.differing).add(latin1Key);
       if (saved === undefined) continue;
       keys++;
-      // Only a single prefix can be renamed, so with several, the key is the one in the backup.
-      const prefix = findPrefixOf(latin1Key, job.requested) ?? job.requested[0] ?? '';
-      if (valueToPut(job, saved) === undefined) expired.get(prefix)?.add(latin1Key);
-      else restorable.add(prefix);
+      const savedKey = job.from + latin1Key.slice(job.to.length);
+      const selected = job.keys ? savedKey : (findPrefixOf(savedKey, job.prefixes) as string);
+      if (valueToPut(job, saved) === undefined) unrestorable.get(selected)?.add(savedKey);
+      else unrestorable.delete(selected);
       const problem = findEntryProblem(saved, limits);
       if (problem === undefined) continue;
       throw usageError(`the key ${quoteKey(latin1Key)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
-  // `--replace` deletes a key whose saved value has expired. Refuse if every key of a prefix has
-  // expired, or any key that was named with --key (`job.keys`).
-  for (const [prefix, expiredKeys] of expired) {
-    const wouldOnlyDelete = job.keys ? expiredKeys.count > 0 : !restorable.has(prefix);
-    if (!wouldOnlyDelete || job.onConflict !== 'replace') continue;
-    const prefixes = job.prefixes.filter((each) => each.startsWith(prefix));
-    await throwIfSelectedKeysExist({ ...job, prefixes }, expiredKeys);
-  }
+  if (job.onConflict === 'replace') await throwIfOnlyDeleting(job, unrestorable);
   if (conflicts.count === 0) return keys;
   if (job.from !== job.to) throw conflicts.toError('otherPrefix');
   const { header } = job.chain.at(-1) as BackupFile;
@@ -121,19 +115,45 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
 }
 
 /**
- * Throws if the cluster has any selected key, because `--replace` would delete it without restoring
- * anything in its place.
+ * Throws if the cluster has keys where the backup has nothing to restore, because `--replace` would
+ * only delete them. `unrestorable` maps such selected keys or prefixes to their expired keys.
  */
-async function throwIfSelectedKeysExist(job: RestoreJob, expired: KeyCounter): Promise<void> {
-  for await (const { length } of readClusterEntries(job)) {
-    if (length === 0) continue;
-    const cause =
-      expired.count === 0 ? 'the backup has no keys' : `${expired.text} expired after the backup`;
-    throw usageError(
-      `${cause}, so --replace would delete keys instead of restoring them`,
-      'Nothing was changed. Use --print to see what the backup contains, or kvctl del to delete keys.',
+async function throwIfOnlyDeleting(
+  job: RestoreJob,
+  unrestorable: ReadonlyMap<string, KeyCounter>,
+): Promise<void> {
+  const causes: string[] = [];
+  const targets: string[] = [];
+  for (const [selected, expired] of unrestorable) {
+    if (!(await hasClusterEntries(job, selected))) continue;
+    const under = job.keys || selected === '' ? '' : ` under ${quoteKey(selected)}`;
+    causes.push(
+      expired.count === 0
+        ? `the backup has no keys${under}`
+        : `${expired.text}${under} expired after the backup`,
     );
+    targets.push(toTargetKey(job, selected));
   }
+  if (causes.length === 0) return;
+  const others = [...(job.keys ?? job.prefixes)].filter((each) => !unrestorable.has(each));
+  const names = targets.map(quoteKey).join(', ');
+  const unwanted = job.keys ? names : targets[0] === '' ? 'them' : `the keys under ${names}`;
+  const option = job.keys ? '--key' : '--prefix';
+  const advice = [
+    'Nothing was changed. Use --print to see what the backup contains.',
+    others.length > 0 &&
+      `To keep these keys and restore the rest, select only ${others.map(quoteKey).join(', ')} with ${option}${job.from === job.to ? '' : ', and adjust --to'}.`,
+    `If they are not needed, delete ${unwanted} with kvctl del, and run this again.`,
+  ];
+  throw usageError(
+    `${causes.join(', and ')}, so --replace would delete keys instead of restoring them`,
+    advice.filter(Boolean).join(' '),
+  );
+}
+
+async function hasClusterEntries(job: RestoreJob, selected: string): Promise<boolean> {
+  for await (const { length } of readClusterEntries(job, [selected])) if (length > 0) return true;
+  return false;
 }
 
 /** Yields the changes that {@link restoreKeys} would make now, for `--dry-run`. */
@@ -276,8 +296,11 @@ async function* readBackupEntries(selection: RestoreSelection): AsyncGenerator<K
  * Yields the selected keys that exist in the cluster. Each key is read before the restore writes
  * it.
  */
-async function* readClusterEntries(job: RestoreJob): AsyncGenerator<KeyEntry[]> {
-  for (const latin1Key of job.keys ?? job.prefixes) {
+async function* readClusterEntries(
+  job: RestoreJob,
+  selected: Iterable<string> = job.keys ?? job.prefixes,
+): AsyncGenerator<KeyEntry[]> {
+  for (const latin1Key of selected) {
     const key = latin1ToKey(toTargetKey(job, latin1Key));
     yield* scanRange(job, key, job.keys ? keyAfter(key) : prefixEnd(key));
   }

@@ -17,7 +17,7 @@ export interface RestoreSelection {
   /** The prefixes that were asked for and backed up. They are sorted, and do not overlap. */
   readonly prefixes: readonly string[];
   /**
-   * The prefixes that were asked for, each of which must have keys to restore. They are sorted, and
+   * The prefixes that were asked for, each of which must have keys in the backup. They are sorted, and
    * do not overlap. Without `--prefix`, the only one is empty.
    */
   readonly requested: readonly string[];

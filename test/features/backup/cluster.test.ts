@@ -310,6 +310,50 @@ test('--replace refuses a prefix whose saved keys have all expired, also beside 
     expect(await contentsOf(kv)).toEqual({ 'a/1': 'saved', 'b/2': 'later' });
   }));
 
+test('--replace refuses each saved prefix that has nothing to restore, and both ways out work', () =>
+  onQuietCluster({}, async (sim, kv) => {
+    const origin = { cluster: 'c', identity: '', prefix: ['t/a/', 't/s/', 't/typo/'] };
+    await Promise.all([kv.put('t/a/1', 'saved'), kv.put('t/s/1', 'saved', { ttlMs: 60_000 })]);
+    const backups = new SimBackups(sim.world);
+    await backups.take(kv, { origin });
+    const { chain } = backups;
+    await sim.world.kernel.sleep(60_000);
+    const live = { 't/a/1': 'live', 't/s/2': 'live', 't/typo/1': 'live', 'u/typo/1': 'live' };
+    await kv.putMany(Object.entries(live));
+    const replace = (prefixes?: string[], to?: string) =>
+      restoreInto(kv, chain, { ...selectPrefixes(chain, prefixes, to), onConflict: 'replace' });
+
+    for (const prefixes of [undefined, ['t/']])
+      await expect(replace(prefixes)).rejects.toMatchObject({
+        message: expect.stringMatching(/"t\/s\/1".* expired.* no keys under "t\/typo\/"/),
+        advice: expect.stringMatching(/select only "t\/a\/" with --prefix.* "t\/s\/", "t\/typo\/"/),
+      });
+    await expect(replace(['t/'], 'u/')).rejects.toMatchObject({
+      advice: expect.stringMatching(/adjust --to.* under "u\/typo\/" with kvctl del/),
+    });
+    expect(await contentsOf(kv)).toEqual(live);
+
+    await replace(['t/a/']);
+    expect(await contentsOf(kv)).toEqual({ ...live, 't/a/1': 'saved' });
+    await Promise.all([kv.delete('t/s/2'), kv.delete('t/typo/1'), kv.put('t/a/1', 'live')]);
+    expect(await replace()).toMatchObject({ written: 1, deleted: 0 });
+  }));
+
+test('--replace refuses a --key that has expired only while the cluster has that key', () =>
+  onQuietCluster({}, async (sim, kv) => {
+    await Promise.all([kv.put('a', 'saved'), kv.put('b', 'saved', { ttlMs: 60_000 })]);
+    const backups = new SimBackups(sim.world);
+    await backups.take(kv);
+    await sim.world.kernel.sleep(60_000);
+    await kv.putMany(Object.entries({ a: 'live', b: 'live' }));
+    const selection = selectKeys(backups.chain, ['a', 'b']);
+    const replace = () => restoreInto(kv, backups.chain, { ...selection, onConflict: 'replace' });
+    await expect(replace()).rejects.toThrow('1 key ("b") expired after the backup');
+    await kv.delete('b');
+    await replace();
+    expect(await contentsOf(kv)).toEqual({ a: 'saved' });
+  }));
+
 test('a restore of single keys does not touch longer keys with the same beginning, and fails if one is not in the backup', () =>
   onQuietCluster({}, async (sim, kv) => {
     await kv.putMany(Object.entries({ 'u/7': 'old', 'u/70': 'old', 'u/8': 'old' }));
