@@ -62,8 +62,9 @@ export function parseColumns(text: string): readonly string[] {
 }
 
 /**
- * Returns the header, which is the first row of `lines` that has all required fields. Otherwise it
- * returns the error to throw if no more lines come, or undefined if all are blank.
+ * Returns the header: the first row of `lines` that has all required fields, and more non-empty
+ * cells than any line above, since it could otherwise be data below the real header. If there is
+ * none, it returns the error to throw if no more lines come, or undefined if all are blank.
  */
 export function findHeader(
   lines: readonly string[],
@@ -77,7 +78,8 @@ export function findHeader(
   if (first === -1) return undefined;
   if (options.columns !== undefined)
     return matchColumns(lines.slice(first).join(''), first, separators, options.columns, options);
-  let widest = { line: first + 1, columns: [] as string[] };
+  let widest = { line: first + 1, columns: [] as string[], width: 0 };
+  const widthAbove = new Map<string, number>();
   for (let at = first; at < lines.length && at <= MAX_LINES_ABOVE; at++) {
     const text = lines.slice(at, at + MAX_LINES_ABOVE).join('');
     for (const separator of separators) {
@@ -86,9 +88,12 @@ export function findHeader(
       // Spreadsheets may add separators at the end of a line. They begin no columns.
       const end = raw.replace(/ *[\r\n]*$/, '');
       for (let index = end.length - 1; end[index] === separator; index--) columns.pop();
-      if (columns.length > widest.columns.length) widest = { line: at + 1, columns };
+      const width = columns.filter(Boolean).length;
+      if (width <= (widthAbove.get(separator) ?? 0)) continue;
+      widthAbove.set(separator, width);
+      if (width > widest.width) widest = { line: at + 1, columns, width };
       const matches = options.fields.map((field) => findColumns(columns, field));
-      if (columns.length === 0 || matches.some(({ length }) => length === 0)) continue;
+      if (matches.some(({ length }) => length === 0)) continue;
       const twice = columns.find((name, index) => columns.indexOf(name) !== index);
       const unclear = options.fields[matches.findIndex(({ length }) => length > 1)];
       if (twice !== undefined) throw columnError(at + 1, `it names "${twice}" twice`, columns);
@@ -154,6 +159,6 @@ function columnError(line: number, problem: string, columns: readonly string[]) 
   const more = columns.length > shown.length ? ', …' : '';
   return new UnreadableInputError(
     printable(`line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`),
-    "Name the key's column, as in --key 'user/{id}', and check the field names in the other options. If the columns above are not split correctly, specify --separator. If the file has no header, name its columns, as in --columns id,name.",
+    "Name the key's column, as in --key 'user/{id}', and check the field names in the other options. If the columns above are not split correctly, specify --separator. If that line is a title, remove it. If the file has no header, name its columns, as in --columns id,name.",
   );
 }

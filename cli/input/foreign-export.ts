@@ -41,12 +41,11 @@ export async function* readConsul(text: TextInput, note: (text: string) => void)
 
 /**
  * etcdctl omits empty values, and with --keys-only all values. If the export `needsValues`, its keys
- * are therefore held back until one has a value.
+ * are therefore held back until one has a value. Only an export that `isPaged` may lack keys.
  */
 export async function* readEtcd(
   { start, chunks }: TextInput,
-  needsValues: boolean,
-  note: (text: string) => void,
+  { needsValues, isPaged }: { needsValues: boolean; isPaged: boolean },
 ): RecordBatches {
   if (!ETCD_START.test(start))
     throw new UnreadableInputError(
@@ -54,15 +53,15 @@ export async function* readEtcd(
       "Export with: etcdctl get '' --prefix -w json",
     );
   const onValue = (token: TokenType, path?: string): void => {
-    if (path === 'more' && token === TokenType.TRUE)
-      note(
-        'warning: the export is incomplete: etcdctl was run with --limit, and etcd has more keys',
+    if (path === 'more' && token === TokenType.TRUE && !isPaged)
+      throw new UnreadableInputError(
+        'the export is incomplete: etcdctl was run with --limit, and etcd has more keys',
+        'Export again without --limit. If you export in pages on purpose, add --array kvs.',
       );
   };
   const held: InputRecord[] = [];
-  for await (const records of new JsonStream({ path: 'kvs', isOptional: true, onValue }).read(
-    chunks,
-  )) {
+  const stream = new JsonStream({ path: 'kvs', isOptional: true, onValue });
+  for await (const records of stream.read(chunks)) {
     for (const record of records) {
       const { key, value = '', lease = 0 } = fieldsOf(record);
       needsValues &&= value === '';

@@ -1,13 +1,7 @@
 // Opens and reads the input of a kvctl command, which is either a file or standard input.
 
-import {
-  createReadStream,
-  fstatSync,
-  readFileSync,
-  readlinkSync,
-  statSync,
-  type Stats,
-} from 'node:fs';
+import { createReadStream, fstatSync, readFileSync, readlinkSync, statSync } from 'node:fs';
+import type { Stats } from 'node:fs';
 import type { Readable } from 'node:stream';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { usageError } from '../output/failure.js';
@@ -30,9 +24,8 @@ const CHUNK_BYTES = 256 * 1024;
  */
 export function openInput(path: string | undefined, missingInputMessage: string): Input {
   if (path === undefined && process.stdin.isTTY) throw usageError(missingInputMessage);
-  if (path === undefined || path === '-') {
+  if (path === undefined || path === '-')
     return { path: '-', stats: undefined, chunks: process.stdin };
-  }
   const stats = statSync(path);
   if (stats.isDirectory()) throw usageError(`${path} is a directory, not a file`);
   // With `start`, each opening reads a file from its beginning, even through /dev/stdin.
@@ -41,10 +34,7 @@ export function openInput(path: string | undefined, missingInputMessage: string)
   return { path, stats: stats.isFile() ? stats : undefined, chunks };
 }
 
-/**
- * Reads the entire input as one value. Throws if it exceeds `maxBytes`, since no node would store
- * it.
- */
+/** Reads the entire input as one value. Throws beyond `maxBytes`, which no node would store. */
 export async function readEntireInput(input: Input, maxBytes: number): Promise<Uint8Array> {
   const parts: Buffer[] = [];
   let bytes = 0;
@@ -98,9 +88,8 @@ function isPartlyRead(): boolean {
  */
 function isReadByShell(): boolean {
   const shellProcDir = `/proc/${process.ppid}`;
-  const shellParentPid = /^PPid:\s*(\d+)$/m.exec(
-    readFileSync(`${shellProcDir}/status`, 'utf8'),
-  )?.[1];
+  const shellStatus = readFileSync(`${shellProcDir}/status`, 'utf8');
+  const shellParentPid = /^PPid:\s*(\d+)$/m.exec(shellStatus)?.[1];
   return (
     readlinkSync(`${shellProcDir}/fd/0`) === readlinkSync('/proc/self/fd/0') &&
     readFileSync(`${shellProcDir}/cmdline`).equals(

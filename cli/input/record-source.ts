@@ -44,7 +44,8 @@ export async function openRecordSource(
   const totalBytes = text.encoding === 'utf-8' ? input.stats?.size : undefined;
   const { readConsul, readEtcd, rejectForeignExport } = await import('./foreign-export.js');
   if (from === 'consul') return { batches: readConsul(text, note), totalBytes };
-  if (from !== undefined) return { batches: readEtcd(text, from === 'etcd', note), totalBytes };
+  const etcdOptions = { needsValues: from === 'etcd', isPaged: array !== undefined };
+  if (from !== undefined) return { batches: readEtcd(text, etcdOptions), totalBytes };
   const isNested = (array ?? keyedBy) !== undefined;
   const hasCsvOption = (separator ?? columns ?? padRows) !== undefined;
   const given = isNested ? 'json' : (options.format ?? (hasCsvOption ? 'csv' : undefined));

@@ -18,13 +18,19 @@ export function normalizeEncodingName(label: string): string | undefined {
   return tryOrUndefined(() => new TextDecoder(label).encoding);
 }
 
-/** Decodes the input as `given`, or else as its byte order mark declares, or else as UTF-8. */
+/** Decodes the input as `given` and as its byte order mark declares, or else as UTF-8. */
 export async function openText(
   input: AsyncIterable<Uint8Array>,
   given: string | undefined,
 ): Promise<TextInput> {
-  const bytes = await readAhead(input, (head) => Buffer.concat(head).length >= 2);
-  const encoding = given ?? declaredEncoding(Buffer.concat(bytes.head));
+  const bytes = await readAhead(input, (head) => Buffer.concat(head).length >= 3);
+  const declared = declaredEncoding(Buffer.concat(bytes.head));
+  const encoding = given ?? declared ?? 'utf-8';
+  if (declared !== undefined && declared !== encoding)
+    throw new UnreadableInputError(
+      `the input begins with the byte order mark of ${declared}, so it is not ${encoding}`,
+      'Leave out --encoding.',
+    );
   const text = decode(prepend(bytes.head, bytes.rest), encoding);
   const { head, rest } = await readAhead(text, (soFar) => /\S|\s{1000}/.test(soFar.join('')));
   return { chunks: prepend(head, rest), start: head.join(''), encoding };
@@ -32,15 +38,16 @@ export async function openText(
 
 /** Decodes an entire file as its byte order mark declares, or else as UTF-8. */
 export function decodeFile(bytes: Uint8Array): string {
-  const encoding = declaredEncoding(bytes);
+  const encoding = declaredEncoding(bytes) ?? 'utf-8';
   const text = tryOrUndefined(() => new TextDecoder(encoding, { fatal: true }).decode(bytes));
   if (text !== undefined) return text;
   throw new UnreadableInputError(`line ${findInvalidLine(bytes, encoding)} is not ${encoding}`);
 }
 
-function declaredEncoding([first, second]: Uint8Array): string {
+function declaredEncoding([first, second, third]: Uint8Array): string | undefined {
+  if (first === 0xef && second === 0xbb && third === 0xbf) return 'utf-8';
   if (first === 0xff && second === 0xfe) return 'utf-16le';
-  return first === 0xfe && second === 0xff ? 'utf-16be' : 'utf-8';
+  return first === 0xfe && second === 0xff ? 'utf-16be' : undefined;
 }
 
 async function* decode(chunks: AsyncIterable<Uint8Array>, encoding: string): AsyncIterable<string> {

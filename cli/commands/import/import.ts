@@ -135,7 +135,10 @@ Each unused field causes one warning, even with --dry-run.
 
 The format and separator are detected from the start of the file. If they are ambiguous,
 nothing is stored and the error says which option to pass. The CSV header is the first line that
-contains all fields of --key; any title lines above it are skipped.
+contains all fields of --key. Title lines above it are skipped, and must have fewer cells.
+
+An etcd export that --limit has cut short stops the import. To import it as one of several pages,
+add --array kvs.
 
 To resume an interrupted import, run the same command again. Exits with 1 if records were rejected
 or the import stopped early.

@@ -36,8 +36,12 @@ export async function buildSourceOptions(
     (format === 'csv' ? undefined : format && `--format ${format}`);
   if (csvOption && otherThanCsv)
     throw usageError(`${csvOption} is for CSV, so it cannot be combined with ${otherThanCsv}`);
+  // With `--array kvs`, the rest of an etcd export is ignored, including that etcd has more keys.
+  const isEtcdPage = from !== 'consul' && array === 'kvs' && keyedBy === undefined;
   const otherThanObject =
-    (from && '--from') ?? (separator && '--separator') ?? (format === 'csv' && '--format csv');
+    (isEtcdPage ? undefined : from && '--from') ??
+    (separator && '--separator') ??
+    (format === 'csv' && '--format csv');
   if (objectOption && otherThanObject)
     throw usageError(`${objectOption} cannot be combined with ${otherThanObject}`);
   const missing = columns && fields.find((field) => !columns.includes(field));

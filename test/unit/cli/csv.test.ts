@@ -35,7 +35,9 @@ describe('a CSV file', () => {
     ['separators at the end of lines', 'id,name,,\n1,Ada,,\n2,Bob,,\n'],
     ['separators at the end of rows alone', 'id,name\n1,Ada,\n2,Bob,,\n'],
     ['lines of blanks and of separators', '\nid,name\n   \n1,Ada\n,\n2,Bob\n,\n , \n\n'],
-    ['a title and notes above', 'Users, 2026\n\n# from "HR"\nid,name\n1,Ada\n2,Bob\n'],
+    ['a title and notes above', 'Users 2026\n\n# from "HR"\nid,name\n1,Ada\n2,Bob\n'],
+    ['titles from a spreadsheet', 'Users,\n,2026\n"Berlin, HR",\nid,name\n1,Ada\n2,Bob\n'],
+    ['a title that has another separator', 'Users, 2026\nid;name\n1;Ada\n2;Bob\n'],
   ])('with %s is read like a tidy file', async (_, text) => {
     for (const chunkBytes of [1, 7, 1_000]) {
       expect(await readStoredEntries(text, { key, chunkBytes })).toEqual(CLEAN);
@@ -144,6 +146,27 @@ describe('the CSV columns that --key names', () => {
       'line 1: no column "nmae"; the columns are: id, name',
     );
     await expect(readInput('id,name\n1,Ada\n')).rejects.toThrow('no column "key"');
+  });
+
+  test.each([
+    ['in another letter case', '1,Ada,NY\n2,Bo,TX\n3,Cy,ID\n4,Di,CA\n'],
+    ['in the first row', '3,Cy,id\n4,Di,CA\n'],
+    ['below blank lines and short rows', '\n1,,\n\n2\n3,Cy,ID\n4,Di,CA\n'],
+    ['beside an empty cell', '1,Ada,NY\n3,,ID\n4,Di,CA\n'],
+  ])('are not found in a row of data that has the name %s', async (_, rows) => {
+    for (const chunkBytes of [1, 1_000])
+      await expect(readInput(`Users\nnr,name,state\n${rows}`, { key, chunkBytes })).rejects.toThrow(
+        'line 2: no column "id"; the columns are: nr, name, state',
+      );
+  });
+
+  test('are found below a title only if it has fewer cells than the header', async () => {
+    await expect(readInput('Users, 2026\nid,name\n1,Ada\n', { key })).rejects.toMatchObject({
+      message: expect.stringContaining('line 1: no column "id"'),
+      advice: expect.stringContaining('If that line is a title, remove it'),
+    });
+    const wider = 'Users, 2026\nid,name,state\n1,Ada,NY\n';
+    expect(await readStoredEntries(wider, { key, value: 'name' })).toEqual(['u/1 = Ada']);
   });
 
   test('may have any name', async () => {

@@ -6,6 +6,7 @@
 // `/w==` is the byte 0xff, which is not UTF-8 and so appears as U+FFFD.
 
 import { describe, expect, test } from 'vitest';
+import { buildSourceOptions } from '../../../cli/commands/import/input-options.js';
 import { readInput, readStoredEntries } from './read-input.js';
 
 const HEADER =
@@ -46,10 +47,23 @@ describe('an export of etcdctl', () => {
     expect(await readStoredEntries(`${HEADER},"count":0}\n`, options)).toEqual([]);
   });
 
-  test('is imported with a warning about missing keys, and its leased keys are marked', async () => {
-    const text = `${HEADER},"kvs":[{"key":"YQ==","lease":7},{"key":"Yg=="}],"more":true,"count":9}`;
-    const { notes, records } = await readInput(text, { from: 'etcd-keys', chunkBytes: 1_000 });
-    expect(notes.join()).toContain('etcd has more keys');
+  test('that lacks keys is refused, unless --array kvs says that it is a page', async () => {
+    const page = `${HEADER},${KVS},"more":true,"count":9}\n`;
+    for (const from of ['etcd', 'etcd-keys'] as const) {
+      await expect(readInput(page, { from, chunkBytes: 1_000 })).rejects.toMatchObject({
+        message: expect.stringContaining('etcd has more keys'),
+        advice: expect.stringContaining('--array kvs'),
+      });
+      const options = await buildSourceOptions({ from, array: 'kvs' }, []);
+      const entries = await readStoredEntries(page + ETCD, { ...options, chunkBytes: 1_000 });
+      expect(entries).toEqual(['/a/b = ü', '\ufffd = ', '/a/b = ü', '\ufffd = ']);
+      await expect(buildSourceOptions({ from, array: 'data' }, [])).rejects.toThrow('--from');
+    }
+  });
+
+  test('has its leased keys marked', async () => {
+    const text = `${HEADER},"kvs":[{"key":"YQ==","lease":7},{"key":"Yg=="}],"more":false,"count":2}`;
+    const { records } = await readInput(text, { from: 'etcd-keys', chunkBytes: 1_000 });
     expect(records).toMatchObject([{ isLeased: true }, { isLeased: false }]);
   });
 

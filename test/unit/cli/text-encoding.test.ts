@@ -75,6 +75,21 @@ describe('a file in Windows-1252', () => {
   });
 });
 
+test.each([
+  ['utf-8', 'windows-1252', Buffer.from(`\ufeff${CSV}`)],
+  ['utf-16le', 'utf-8', utf16(CSV, 'LE', '\ufeff')],
+  ['utf-16be', 'utf-16le', utf16(CSV, 'BE', '\ufeff')],
+])('a byte order mark of %s is refused with --encoding %s', async (marked, encoding, bytes) => {
+  for (const chunkBytes of [1, 1_000]) {
+    await expect(readInput(bytes, { key, encoding, chunkBytes })).rejects.toMatchObject({
+      message: `the input begins with the byte order mark of ${marked}, so it is not ${encoding}`,
+      advice: 'Leave out --encoding.',
+    });
+    for (const agreeing of [marked, undefined])
+      expect(await readRecordLines(bytes, { key, encoding: agreeing, chunkBytes })).toHaveLength(2);
+  }
+});
+
 test('other encodings of TextDecoder, such as Shift JIS, can be read too', async () => {
   const bytes = Buffer.concat([Buffer.from('id,name\n1,'), Buffer.from([0x93, 0x8c, 0x8b, 0x9e])]);
   const options = {
