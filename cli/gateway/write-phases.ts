@@ -5,7 +5,8 @@
 // the two kinds alternate in *phases*, as the readers and writers of a phase-fair lock do: writes
 // of the same kind run concurrently, and writes of the other kind wait for the next phase.
 //
-// Transactions do not take part, because their outcome is in a separate record.
+// A write with an Idempotency-Key is a transaction, which plain writes would make start over. It
+// counts as LINEARIZABLE. Transactions of several keys do not take part.
 
 import { viewOf } from '../../src/client/internal.js';
 import { toLatin1 } from '../../src/core/bytes.js';

@@ -19,22 +19,22 @@ export const COUNTER_ROUTE: HttpRoute = defineRoute({
     'idempotency-key': IDEMPOTENCY_KEY,
   },
   response: v.object({ value: JSON_INTEGER }),
-  async handle(kv, parameters, call) {
+  handle(kv, parameters, call) {
     const { key, delta, ttl: ttlMs } = parameters;
-    // With an Idempotency-Key, a marker key stores the result, so that a repeat adds nothing.
-    const marker = markerOf(kv, parameters, call);
-    if (marker === undefined) {
-      // `writePhases` keeps the addition from overlapping with plain writes of the key.
-      const add = (kvInPhase: typeof kv) => kvInPhase.counter(key).add(delta, { ttlMs });
-      return { value: await call.context.writePhases.run(kv, key, 'LINEARIZABLE', add) };
-    }
-    // The marker must commit together with the addition, so the addition runs in a transaction.
-    return marker.transact(async (tx) => {
-      const counters = tx.in(kv.withCodec(counterCodec));
-      const value = applyDelta(await counters.get(key), delta);
-      // The value is undefined if 0 was added to an absent counter, which is then not created.
-      if (value !== undefined) counters.put(key, value, { keepTtl: true, ttlMs });
-      return { value: value ?? 0 };
+    // `writePhases` keeps the addition from overlapping with plain writes of the key.
+    return call.context.writePhases.run(kv, key, 'LINEARIZABLE', async (kvInPhase) => {
+      // With an Idempotency-Key, a marker key stores the result, so that a repeat adds nothing.
+      const marker = markerOf(kvInPhase, parameters, call);
+      if (marker === undefined)
+        return { value: await kvInPhase.counter(key).add(delta, { ttlMs }) };
+      // The marker must commit together with the addition, so the addition runs in a transaction.
+      return marker.transact(async (tx) => {
+        const counters = tx.in(kvInPhase.withCodec(counterCodec));
+        const value = applyDelta(await counters.get(key), delta);
+        // The value is undefined if 0 was added to an absent counter, which is then not created.
+        if (value !== undefined) counters.put(key, value, { keepTtl: true, ttlMs });
+        return { value: value ?? 0 };
+      });
     });
   },
 });

@@ -206,34 +206,28 @@ async function write(
     'if-none-match': ifAbsent,
   } = parameters;
   if (keepTtl && !version) throw invalidArgument('keepTtl', 'requires If-Match');
-  const { writePhases } = call.context;
-  const marker = markerOf(kv, parameters, call, value);
-  if (!version && !ifAbsent) {
-    if (marker) {
-      checkLevelWithMarker(consistency ?? viewOf(kv).profile.write.level);
-      return writeOnce(kv, marker, parameters, value);
-    }
-    // `writePhases` keeps the key's plain writes from overlapping with its LINEARIZABLE writes.
-    return writePhases.run(kv, key, consistency, (kvInPhase) =>
-      value
-        ? kvInPhase.put(key, value, { consistency, ttlMs })
-        : kvInPhase.delete(key, { consistency }),
-    );
-  }
   if (version && ifAbsent)
     throw invalidArgument('if-match', 'cannot be combined with if-none-match');
-  if (consistency !== undefined && consistency !== 'LINEARIZABLE')
+  const isConditional = version !== undefined || ifAbsent !== undefined;
+  if (isConditional && consistency !== undefined && consistency !== 'LINEARIZABLE')
     throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
-  if (marker) return writeOnce(kv, marker, parameters, value);
-  const result = await writePhases.run(kv, key, 'LINEARIZABLE', (kvInPhase) =>
-    kvInPhase.cas(
-      key,
-      { expect: version ? { version } : 'absent', ttlMs, keepTtl },
-      value ?? DELETE,
-    ),
-  );
-  if (!result.swapped) throw conditionError(412, key, result);
-  return result;
+  const hasMarker = parameters['idempotency-key'] !== undefined;
+  if (hasMarker && !isConditional)
+    checkLevelWithMarker(consistency ?? viewOf(kv).profile.write.level);
+  const level = isConditional || hasMarker ? 'LINEARIZABLE' : consistency;
+  // `writePhases` keeps the key's plain writes from overlapping with its LINEARIZABLE writes.
+  return call.context.writePhases.run(kv, key, level, async (kvInPhase) => {
+    const marker = markerOf(kvInPhase, parameters, call, value);
+    if (marker) return writeOnce(kvInPhase, marker, parameters, value);
+    if (!isConditional)
+      return value
+        ? kvInPhase.put(key, value, { consistency, ttlMs })
+        : kvInPhase.delete(key, { consistency });
+    const expect = version ? { version } : 'absent';
+    const result = await kvInPhase.cas(key, { expect, ttlMs, keepTtl }, value ?? DELETE);
+    if (!result.swapped) throw conditionError(412, key, result);
+    return result;
+  });
 }
 
 /**

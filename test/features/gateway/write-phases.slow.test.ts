@@ -2,6 +2,7 @@
 // gateway prevents that by alternating between the two kinds, even across identities. Here `taker`
 // writes at LINEARIZABLE, `giver` makes plain deletes, and `viewer` may not write.
 
+import { randomUUID } from 'node:crypto';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
@@ -58,6 +59,31 @@ test.each([
   );
   const failures = results.filter(({ status }) => status !== 200 && status !== 412);
   expect(failures.map(({ text }) => text)).toEqual([]);
+});
+
+test.each([
+  // The request of `taker`, and the plain write that `giver` repeats until `taker` is done.
+  ['PUT /v1/keys/once', 'PUT /v1/keys/once', {}],
+  ['DELETE /v1/keys/gone', 'PUT /v1/keys/gone', {}],
+  ['PUT /v1/keys/first', 'DELETE /v1/keys/first', { 'if-none-match': '*' }],
+  ['POST /v1/counters/total', 'DELETE /v1/keys/total', {}],
+])('%s with an Idempotency-Key takes turns with %s', async (line, plainLine, headers) => {
+  const statuses: number[] = [];
+  let plainWrites = 0;
+  // With turns, both make about as many writes. Without, `giver` makes 30 times as many.
+  const isRunning = () => statuses.length < 60 && plainWrites < 400;
+  const take = async () => {
+    while (isRunning())
+      statuses.push(
+        (await send('taker', line, { ...headers, 'idempotency-key': randomUUID() })).status,
+      );
+  };
+  const give = async () => {
+    for (; isRunning(); plainWrites++) await send('giver', plainLine);
+  };
+  await Promise.all([take, give].flatMap((loop) => Array.from({ length: 4 }, loop)));
+  expect(statuses.filter((status) => status !== 200 && status !== 412)).toEqual([]);
+  expect(statuses.length).toBeGreaterThanOrEqual(60);
 });
 
 test('concurrent LINEARIZABLE puts of a key are coalesced, but only within an identity', async () => {
