@@ -32,10 +32,13 @@ interface MarkerRecord {
 
 /** How to get a lock or a job. Its *handle* is the lock's token, or the job's receipt. */
 interface LeaseSteps<L> {
-  take(): Promise<L | undefined>;
+  /** Whether `take` may wait for a lease that is not free. */
+  readonly mayWait: boolean;
+  /** `superseded` must end the wait. It fires when another copy of the request has a lease. */
+  take(superseded?: AbortSignal): Promise<L | undefined>;
   handleOf(lease: L): string;
   giveBack(lease: L): Promise<unknown>;
-  /** Throws if the lease has ended. */
+  /** Renews the lease. Throws if it has ended. */
   resume(handle: string): Promise<L>;
 }
 
@@ -63,6 +66,8 @@ export class Marker {
   readonly #prefix: string;
   readonly #key: string;
   readonly ttlMs: number;
+  /** Whether the request has got the result that another copy stored. */
+  isReplayed = false;
 
   constructor(
     private readonly kv: Kv<Uint8Array>,
@@ -144,7 +149,9 @@ export class Marker {
     const resume = ({ value }: Entry<Uint8Array>) => steps.resume(this.#replay(value) as string);
     let found = await this.#explainErrors(this.#read());
     if (found !== undefined) return resume(found);
-    const [attempt] = await Promise.allSettled([steps.take()]);
+    const [attempt] = await Promise.allSettled([
+      steps.mayWait ? this.#takeUntilStored(steps) : steps.take(),
+    ]);
     const lease = attempt.status === 'fulfilled' ? attempt.value : undefined;
     if (lease === undefined) {
       // Another copy may have taken the lease in the meantime.
@@ -177,6 +184,30 @@ export class Marker {
     return entry?.expiresAtMs;
   }
 
+  /**
+   * Waits for a lease until the marker appears. A copy that kept waiting would outlast the lease
+   * that the marker names, and take that over.
+   */
+  async #takeUntilStored<L>(steps: LeaseSteps<L>): Promise<L | undefined> {
+    const ended = new AbortController();
+    const { signal } = ended;
+    let failure: { error: unknown } | undefined;
+    const watch = async (): Promise<void> => {
+      for await (const { type } of this.kv.watch({ key: this.#key, keysOnly: true, signal }))
+        if (type === 'put') return;
+    };
+    void watch()
+      .catch((error: unknown) => (failure = { error }))
+      .finally(() => ended.abort());
+    const [attempt] = await Promise.allSettled([steps.take(signal)]);
+    ended.abort();
+    if (attempt.status === 'fulfilled' && attempt.value !== undefined) return attempt.value;
+    // If the watch has failed, that is why the wait ended.
+    if (failure) throw failure.error;
+    if (attempt.status === 'rejected') throw attempt.reason;
+    return undefined;
+  }
+
   #read(): Promise<Entry<Uint8Array> | undefined> {
     return this.kv.getEntry(this.#key, { consistency: 'LINEARIZABLE' });
   }
@@ -200,6 +231,7 @@ export class Marker {
         'KEY_REUSED',
         'Idempotency-Key: was used for a request with another route, parameters or body',
       );
+    this.isReplayed = true;
     this.call.headers['idempotent-replayed'] = 'true';
     if (failure) throw new HttpError('LOST', failure.message, failure.fields);
     return result;

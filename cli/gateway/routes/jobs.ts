@@ -40,7 +40,7 @@ import {
   TEXT,
   TTL,
 } from '../schemas.js';
-import { conditionError, parseJsonBody } from './shared.js';
+import { conditionError, eitherSignal, parseJsonBody } from './shared.js';
 
 const LEASE = duration(MIN_JOB_LEASE_MS, MAX_JOB_LEASE_MS);
 const RECEIPT_PARAMETERS = {
@@ -111,25 +111,26 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       // Concurrent claims share their reads of the queue. They use the client without this
       // request's trace, because a shared read must not appear in the trace of one claim.
       const keys = getQueueKeys(call.client.kv, parameters);
-      const take = () =>
+      const take = (superseded?: AbortSignal) =>
         claimJob(keys, {
           leaseMs,
           waitMs,
           retries,
           backoffMs,
-          signal,
+          signal: eitherSignal(signal, superseded),
           // Reserves memory for the response first, so that an overloaded gateway claims no job.
           reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
           release: () => call.releaseBytes(),
         });
       const marker = markerOf(kv, parameters, call);
       const job = await (marker?.acquire({
+        mayWait: waitMs > 0,
         take,
         handleOf: ({ receipt }) => formatReceipt(receipt),
         giveBack: ({ receipt }) => new RemoteJob(keys, receipt).giveBack(),
         async resume(text) {
           const receipt = parseReceipt(text);
-          const claimed = receipt && (await new RemoteJob(keys, receipt).read());
+          const claimed = receipt && (await new RemoteJob(keys, receipt).resume(leaseMs));
           if (claimed === undefined) throw staleReceiptError(parameters.name);
           return claimed;
         },
@@ -163,7 +164,9 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       const marker = markerOf(kv, parameters, call);
       const state = await (marker?.transact((tx) => job.renewIn(tx, leaseMs)) ??
         job.renew(leaseMs));
-      if (state !== undefined) return { leaseMs };
+      // `leaseMs` must be true for a repeat too.
+      const isHeld = marker?.isReplayed ? await job.resume(leaseMs) : state;
+      if (isHeld !== undefined) return { leaseMs };
       throw staleReceiptError(parameters.name);
     },
   }),

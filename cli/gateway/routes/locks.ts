@@ -24,6 +24,7 @@ import { markerOf } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import { duration, IDEMPOTENCY_KEY, LOCK, NAME_PARAMETERS, parameter, TEXT } from '../schemas.js';
+import { eitherSignal } from './shared.js';
 
 /** nginx's status for a request whose client has disconnected. Only the metrics see it. */
 const CLIENT_CLOSED_REQUEST = 499;
@@ -80,17 +81,25 @@ export const LOCK_ROUTES: readonly HttpRoute[] = [
       // A wait has its own limit on requests in flight. The signal fires if the client disconnects,
       // the gateway shuts down, or the client loses its rights (with an HttpError as the reason).
       const signal = waitMs > 0 ? call.admitAsLong() : undefined;
-      const take = () =>
-        leases.acquireRemote(name, { ttlMs, waitMs, as, signal }).catch((error: unknown) => {
-          if (signal?.aborted && call.outgoing.closed) {
-            call.status = CLIENT_CLOSED_REQUEST;
-            return undefined;
-          }
-          throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);
-        });
+      const take = (superseded?: AbortSignal) =>
+        leases
+          .acquireRemote(name, {
+            ttlMs,
+            waitMs,
+            as,
+            signal: signal && eitherSignal(signal, superseded),
+          })
+          .catch((error: unknown) => {
+            if (signal?.aborted && call.outgoing.closed) {
+              call.status = CLIENT_CLOSED_REQUEST;
+              return undefined;
+            }
+            throw signal?.reason instanceof HttpError ? signal.reason : toAcquireError(error);
+          });
       const marker = markerOf(kv, parameters, call);
       if (marker === undefined) return take();
       return marker.acquire({
+        mayWait: waitMs > 0,
         take,
         handleOf: ({ token }) => token,
         giveBack: ({ token }) => leases.releaseRemote(name, token),

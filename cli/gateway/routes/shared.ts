@@ -1,4 +1,4 @@
-// The body parser and the errors that several of the gateway's routes share.
+// The body parser, errors and signals that several of the gateway's routes share.
 
 import { invalidArgument, messageOf } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
@@ -20,6 +20,11 @@ export function parseJsonBody(body: Buffer): unknown {
   const loss = findJsonLoss(text);
   if (loss !== undefined) throw invalidArgument('body', loss);
   return value;
+}
+
+/** Combines two signals of one request. A signal that lives longer would leak memory here. */
+export function eitherSignal(first: AbortSignal, second: AbortSignal | undefined): AbortSignal {
+  return second ? AbortSignal.any([first, second]) : first;
 }
 
 /** The error for a failed condition on `key`. `found` is the key's current entry, if it has one. */

@@ -6,6 +6,7 @@
 
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { connect, type Kv } from '../../../src/index.js';
+import { eventually } from '../../support/eventually.js';
 import { Gateway, type HttpOptions } from '../../support/gateway.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctlOk } from '../../support/kvctl.js';
@@ -19,8 +20,8 @@ let kv: Kv<string>;
 beforeAll(async () => {
   cluster = await InProcessCluster.start(3);
   gateways = await Promise.all([
-    Gateway.start(cluster.endpoints),
-    Gateway.start(cluster.endpoints, ['--idempotency-ttl', '1h']),
+    Gateway.startWithMetrics(cluster.endpoints),
+    Gateway.startWithMetrics(cluster.endpoints, ['--idempotency-ttl', '1h']),
   ]);
   kv = await connect({ endpoints: cluster.endpoints, ...PATIENT });
 });
@@ -208,15 +209,74 @@ test('claims that race get the same job, and the other jobs lose no attempt', as
   expect((await claim(0)).json).toMatchObject({ status: 409, code: 'LOST' });
 });
 
-test("a repeated extension of a job's lease does not undo a later one", async () => {
+/** Sends a copy of the request through each gateway, and calls `free` once both are waiting. */
+async function waitTwice(line: string, free: () => Promise<unknown>) {
+  const copies = Promise.all([send(0, line, line), send(1, line, line)]);
+  for (const gateway of gateways)
+    await eventually(
+      'the copy waits',
+      async () => (await gateway.metric('long_requests_in_flight')) === 1,
+    );
+  await free();
+  let hasEnded = false;
+  void copies.finally(() => (hasEnded = true));
+  await eventually('both copies have ended, long before their wait does', () => hasEnded, 30_000);
+  return copies;
+}
+
+test('a waiting copy of a claim stops waiting, and gets the job that another copy took', async () => {
+  const line = 'POST /v1/jobs/awaited?lease=1h&wait=60s&retries=0';
+  const [first, second] = await waitTwice(line, () => kv.queue('awaited').add(1));
+  expect([first.status, second.text]).toEqual([200, first.text]);
+  expect(await kv.queue('awaited').stats()).toMatchObject({ running: 1, dead: 0 });
+});
+
+test('a waiting copy of a request for a lock stops waiting, and gets the lock that another copy took', async () => {
+  const lock = await kv.lock('awaited', { ttlMs: 3_600_000 });
+  const copies = await waitTwice('POST /v1/locks/awaited?ttl=1h&wait=60s', () => lock.release());
+  const { token } = (await gateways[0].call('GET /v1/locks/awaited')).json;
+  for (const copy of copies) expect(copy).toMatchObject({ status: 200, json: { token } });
+});
+
+/** Returns when the lease of the queue's only job ends. */
+async function readLeaseEnd(queue: string): Promise<number> {
+  const [job] = await collect(kv.scan({ prefix: `queue/${queue}/` }));
+  return (JSON.parse(job?.value ?? '') as { dueAtMs: number }).dueAtMs;
+}
+
+test.each(['POST', 'PUT'])(
+  'a repeated %s of a job renews its lease, and gets 409 once another worker has the job',
+  async (method) => {
+    const queue = `renewed-${method}`;
+    const path = `/v1/jobs/${queue}`;
+    await kv.queue(queue).add(1);
+    const claimLine = `POST ${path}?lease=1h&wait=60s`;
+    const { receipt } = (await send(0, claimLine, claimLine)).json;
+    const extendLine = `PUT ${path}?receipt=${receipt as string}`;
+    const line = method === 'POST' ? claimLine : extendLine;
+    const first = await send(0, line, line);
+    const shorten = () => gateways[0].call(`${extendLine}&lease=100ms`);
+    await shorten();
+    const shortEndMs = await readLeaseEnd(queue);
+    expect(await send(1, line, line)).toMatchObject({ status: 200, text: first.text });
+    expect(await readLeaseEnd(queue)).toBeGreaterThan(shortEndMs + 3_000_000);
+    await shorten();
+    expect((await gateways[0].call(claimLine)).json).toMatchObject({ attempt: 2 });
+    expect((await send(1, line, line)).json).toMatchObject({ status: 409, code: 'LOST' });
+  },
+);
+
+test('a repeated claim or extension of a job does not shorten a later extension', async () => {
   await kv.queue('extended').add(1);
-  const { receipt } = (await gateways[0].call('POST /v1/jobs/extended?wait=60s')).json;
+  const claimExtended = () => send(0, 'extended', 'POST /v1/jobs/extended?wait=60s');
+  const { receipt } = (await claimExtended()).json;
   const line = `PUT /v1/jobs/extended?receipt=${receipt as string}`;
   await send(0, 'extend', `${line}&lease=1m`);
   await send(0, 'extend-more', `${line}&lease=1h`);
-  const stored = await collect(kv.scan({ prefix: 'queue/extended/' }));
+  const endMs = await readLeaseEnd('extended');
   expect((await send(1, 'extend', `${line}&lease=1m`)).json).toEqual({ leaseMs: 60_000 });
-  expect(await collect(kv.scan({ prefix: 'queue/extended/' }))).toEqual(stored);
+  expect((await claimExtended()).json).toMatchObject({ receipt });
+  expect(await readLeaseEnd('extended')).toBe(endMs);
   expect((await gateways[0].call(line.replace('PUT', 'DELETE'))).json).toEqual({ state: 'done' });
 });
 

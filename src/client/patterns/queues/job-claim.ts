@@ -89,6 +89,14 @@ export class JobClaim<T> {
     return (await this.#renew(leaseMs, options)) !== undefined;
   }
 
+  /** Like {@link renew}, but keeps a lease that ends later. Returns the record if it is held. */
+  prolong(leaseMs: number): Promise<JobRecord<T> | undefined> {
+    return this.#replace((held) => ({
+      ...held,
+      dueAtMs: Math.max(held.dueAtMs, this.#wallTimeAfter(leaseMs)),
+    }));
+  }
+
   /**
    * Gives the job up, and makes it due after `delayMs`. `attempts` becomes its count of attempts.
    */

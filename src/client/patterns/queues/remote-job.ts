@@ -96,11 +96,14 @@ export class RemoteJob<T> {
     return isRequeued ? 'waiting' : undefined;
   }
 
-  /** Returns the job as its claim did, instead of its state. */
-  async read(): Promise<{ id: string; data: T; receipt: JobReceipt } | undefined> {
+  /**
+   * Renews the lease for a repeated request, which must not shorten a later renewal. Returns the job
+   * as its claim did, instead of its state.
+   */
+  async resume(leaseMs: number): Promise<{ id: string; data: T; receipt: JobReceipt } | undefined> {
     const { receipt } = this;
-    const job = await this.keys.jobs.get(receipt.key, { consistency: 'LINEARIZABLE' });
-    if (!this.#claim.holds(job)) return undefined;
+    const job = await this.#claim.prolong(leaseMs);
+    if (job === undefined) return undefined;
     return { id: parseCustomId(this.#name) ?? this.#name, data: job.data, receipt };
   }
 
