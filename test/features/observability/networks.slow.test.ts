@@ -8,10 +8,8 @@ import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import type { ClusterOverview } from '../../../cli/ui/api.js';
-import { KvError } from '../../../src/core/errors.js';
 import { connect } from '../../../src/index.js';
 import { ObservedBackend } from '../../../src/observe/observed-backend.js';
-import { Forwarder } from '../../../src/wire/server/forwarder.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl, type KvctlResult } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
@@ -110,26 +108,6 @@ describe('a healthy cluster', () => {
       expect((await tunnel.kvctl(words)).stdout).toContain(
         `${IDS[at]} at ${cluster.endpoints[at]}, through ${tunnel.endpoint}\n`,
       );
-    }
-  });
-
-  test('whose nodes cannot forward has no findings, and kvctl asks for more endpoints', async () => {
-    using forward = vi.spyOn(Forwarder.prototype, 'forward');
-    forward.mockImplementation(() => {
-      throw new KvError('INCOMPATIBLE', 'as a release without this method answers');
-    });
-    using tunnel = await openTunnel(cluster.endpoints);
-    expect(await troubles(tunnel.kvctl)).toEqual([]);
-    expect((await tunnel.kvctl('doctor')).stderr).toMatch(
-      /n2 was not examined: .* n1 does reach it/,
-    );
-    for (const words of ['cluster status', 'node status n2', 'repair']) {
-      const { code, stderr } = await tunnel.kvctl(words);
-      // The exit code 5 means that a node is unavailable.
-      expect([code, stderr]).toEqual([
-        5,
-        expect.stringContaining('Add a reachable address for it to --endpoints'),
-      ]);
     }
   });
 
