@@ -32,7 +32,7 @@ beforeAll(async () => {
 afterAll(() => cluster[Symbol.asyncDispose]());
 
 const runAs = (name: string, line: string) =>
-  shell(cluster, line.replaceAll('kvctl ', `kvctl --identity ${name}.pem `));
+  shell(cluster, `export QUORATE_IDENTITY=${name}.pem; ${line}`);
 
 async function readRoles(): Promise<unknown> {
   const { text } = await runAs('admin', 'kvctl role -o json 2>/dev/null');
