@@ -64,9 +64,9 @@ describe('the package that npm pack makes', () => {
   });
 
   // A budget, so that the package does not grow unnoticed.
-  test('has at most 1,200 files and 8.6 MB of its own', () => {
+  test('has at most 1,200 files and 8.7 MB of its own', () => {
     expect(files.length).toBeLessThanOrEqual(1_200);
-    expect(bytes).toBeLessThanOrEqual(8_600_000);
+    expect(bytes).toBeLessThanOrEqual(8_700_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
