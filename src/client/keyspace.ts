@@ -280,7 +280,8 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   counter(key: Key, extra?: unknown): Counter {
-    return createCounter(this.#view, key, extra);
+    checkNoExtra('counter', extra);
+    return createCounter(this.#view, key);
   }
 
   touch(key: Key, options: TouchOptions, extra?: unknown): Promise<boolean> {

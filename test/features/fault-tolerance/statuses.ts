@@ -54,7 +54,7 @@ export function buildStatus(
 }
 
 export function withLoad(fields: Partial<LoadStatus>): Edit {
-  return ({ load }) => ({ load: { ...(load as LoadStatus), ...fields } });
+  return ({ load }) => ({ load: { ...load, ...fields } });
 }
 
 export function withMemberChange(fields: Partial<MemberChangeReport>): Edit {
@@ -64,7 +64,7 @@ export function withMemberChange(fields: Partial<MemberChangeReport>): Edit {
 }
 
 export function withConditions(fields: Partial<Conditions>): Edit {
-  return ({ conditions }) => ({ conditions: { ...(conditions as Conditions), ...fields } });
+  return ({ conditions }) => ({ conditions: { ...conditions, ...fields } });
 }
 
 /** Removes these nodes from a node's connected peers. */

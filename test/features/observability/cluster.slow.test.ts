@@ -189,7 +189,7 @@ test.each<[string, Change]>([
   const observed = await fetchClusterStatus(cluster.settings);
   const nodes = observed.nodes.map((node) => {
     const report = node.report as NodeStatusReport;
-    const changed = node.id === 'n1' ? change(report.load as LoadStatus) : {};
+    const changed = node.id === 'n1' ? change(report.load) : {};
     // Pretend that the nodes have run for over an hour.
     return { ...node, report: { ...report, uptimeMs: 4e6, ...changed } };
   });
@@ -223,7 +223,7 @@ test('doctor names a node that is over its memory setting', async () => {
   const namedAt = (excessBytes: number) => {
     const nodes = observed.nodes.slice(0, 1).map((node) => {
       const report = node.report as NodeStatusReport;
-      const { memorySettingBytes } = (report.load as LoadStatus).resources;
+      const { memorySettingBytes } = report.load.resources;
       return { ...node, report: { ...report, memoryBytes: memorySettingBytes + excessBytes } };
     });
     return collectFindings({ ...observed, nodes }).find(({ trouble }) => trouble === 'memory-over')

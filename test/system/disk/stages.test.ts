@@ -58,9 +58,8 @@ async function listStageKeys(folder: string): Promise<Uint8Array[]> {
 async function keepStages(cluster: Cluster): Promise<void> {
   const { nodes } = cluster;
   for (const node of nodes)
-    await eventually(
-      'the cluster has enabled staged commits',
-      async () => (await node.status()).upgrade?.final.includes(STAGED_COMMITS_FEATURE) === true,
+    await eventually('the cluster has enabled staged commits', async () =>
+      (await node.status()).upgrade.final.includes(STAGED_COMMITS_FEATURE),
     );
   const preload = join(cluster.folder, 'without-decisions.mjs');
   writeFileSync(preload, WITHOUT_DECISIONS);

@@ -151,11 +151,11 @@ function inspectPrototype(prototype: object | null): Inheritance {
   if (prototype === null || Object.hasOwn(prototype, 'isPrototypeOf')) return NOTHING_INHERITED;
   const known = inheritances.get(prototype);
   if (known !== undefined) return known;
-  let { hidden, getters, hasMethods } = inspectPrototype(
-    Object.getPrototypeOf(prototype) as object | null,
-  );
+  const inherited = inspectPrototype(Object.getPrototypeOf(prototype) as object | null);
+  const getters = [...inherited.getters];
+  let { hidden, hasMethods } = inherited;
   for (const [name, member] of Object.entries(Object.getOwnPropertyDescriptors(prototype))) {
-    if (member.get !== undefined) getters = [...getters, name];
+    if (member.get !== undefined) getters.push(name);
     else if (typeof member.value !== 'function') {
       if (member.enumerable) hidden = `the inherited field ${JSON.stringify(name)}`;
     } else if (name !== 'constructor') hasMethods = true;

@@ -11,7 +11,6 @@ import {
   checkNames,
   listOptions,
   DEADLINE,
-  checkNoExtra,
   checkNothingAfter,
 } from '../../api/unknown-options.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
@@ -40,9 +39,8 @@ export const counterCodec: Codec<number> = {
  * write. The queue either asks a node to add `delta`, or runs `add` here and stores the result with
  * a compare-and-set.
  */
-export function createCounter<V>(parent: View<V>, name: Key, extra: unknown): Counter {
+export function createCounter<V>(parent: View<V>, name: Key): Counter {
   const { connection, prefix } = parent;
-  checkNoExtra('counter', extra);
   const view = parent.withCodec(counterCodec);
   const kv = view.toKv();
   const fullKey = view.storedKey(name);

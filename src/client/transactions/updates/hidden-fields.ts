@@ -148,7 +148,6 @@ function checkMoves({ next, base, otherValues }: NewValue, mapping: PartMapping)
   const movedOriginals = new Set(Array.from(moved, (node) => originals.get(node)));
   const isNew = (one: JsonNode) =>
     !identities.has(one) && !isSameJson(one, originals.get(one)?.read);
-  const report = (field: JsonNode | undefined) => field && refuseAmbiguity(field, UNCLEAR_MOVE);
   // Whether a hidden field that `node` would get was not stored in that very object.
   const isFromOtherObject = (node: JsonNode) => (field: JsonNode) =>
     !identities.has(node) || field.parent !== originals.get(node)?.stored;
@@ -164,7 +163,7 @@ function checkMoves({ next, base, otherValues }: NewValue, mapping: PartMapping)
     const hasRemovedUntracked = removed.some(isUntracked);
     // An item has moved out of the array, and a new item without an id may be its edited version.
     if (!hasRemovedUntracked && added.some((item) => !item.id && !originals.has(item)))
-      for (const one of removed) if (movedOriginals.has(one)) report(one.hidden?.[0]);
+      for (const one of removed) if (movedOriginals.has(one)) refuseUnclearMove(one.hidden?.[0]);
     // Any old child that is not recognizably present may have been copied into an added object.
     const known = without(nodes, added).map((one) => originals.get(one));
     const changed = without(old, known);
@@ -191,8 +190,8 @@ function checkMoves({ next, base, otherValues }: NewValue, mapping: PartMapping)
           !unlessOtherId(node, inherited));
       if (isProbablyOtherObject)
         for (const part of node.flatten())
-          report(mapping.hiddenOf(part).find(isFromOtherObject(part)));
-      if (hasOriginalMoved) report(inherited.hidden?.[0]);
+          refuseUnclearMove(mapping.hiddenOf(part).find(isFromOtherObject(part)));
+      if (hasOriginalMoved) refuseUnclearMove(inherited.hidden?.[0]);
     }
   };
   if (base) check([next], [base, ...otherValues], /* isArray */ false);
@@ -200,6 +199,10 @@ function checkMoves({ next, base, otherValues }: NewValue, mapping: PartMapping)
     const old = inheritsFrom.get(node);
     if (old?.hidesData) check([...node.children], [...old.children], !!node.items);
   }
+}
+
+function refuseUnclearMove(field: JsonNode | undefined): void {
+  if (field) refuseAmbiguity(field, UNCLEAR_MOVE);
 }
 
 const isUntracked = ({ fields, hasHiddenFields }: OriginalPart) => !!fields && !hasHiddenFields;
