@@ -55,12 +55,12 @@ function applyChanges(
 
 /**
  * Returns `value` without the parts that it has only carried along from `before`, and that another
- * request has since deleted from `stored` or set to null. It takes nothing else from `stored`, which
- * may describe another user by now.
+ * request has since deleted from `stored`, or set to null or false. It takes nothing else from
+ * `stored`, which may describe another user by now.
  */
 function withoutRemoved(value: unknown, before: readonly unknown[], stored: unknown): unknown {
   const isEditedObject = hasFields(value) && before.every(hasFields);
-  if (stored === undefined || stored === null)
+  if (stored === undefined || stored === null || stored === false)
     return isEditedObject || isUnchanged(value, before) ? stored : value;
   if (!isEditedObject || !hasFields(stored)) return value;
   return Object.fromEntries(

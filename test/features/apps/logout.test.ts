@@ -157,7 +157,13 @@ test.each<[string, (own: Partial<Nested>) => unknown, unknown]>([
     (own) => Object.assign(own.auth ?? {}, { user: null }),
     { user: null, seen: 1 },
   ],
+  [
+    'sets a field of it to false',
+    (own) => Object.assign(own.auth ?? {}, { user: false }),
+    { user: false, seen: 1 },
+  ],
   ['deletes it', (own) => delete own.auth, null],
+  ['sets it to false', (own) => Object.assign(own, { auth: false }), false],
 ])('a change inside an object does not undo a logout that %s', async (_name, logOut, expected) => {
   const [one, other] = await startApp();
   await one((own) => (own['auth'] = { user: 'ada' }));
