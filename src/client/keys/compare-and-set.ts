@@ -73,7 +73,7 @@ class CasRequest<V> extends CompareAndSet<V> {
     const { version } = this.casCall.plan;
     try {
       // Whatever the key holds now, only a request with its version tells what became of a write.
-      const changes = (found && this.#planFollowUp(found)) ?? (version && this.#planResend());
+      const changes = (found && this.#planFollowUp(found)) ?? (version && this.#planResend(found));
       if (changes === undefined) return super.succeed(response, fields);
       if (fields !== undefined) this.connection.observe(fields.version);
       this.#followUp(changes, fail);
@@ -106,8 +106,10 @@ class CasRequest<V> extends CompareAndSet<V> {
   }
 
   /** Returns how a resend differs from the call if the probe has found a mismatch. */
-  #planResend(): Partial<RequestPlan> {
-    return this.casCall.keepTtl ? { expect: NEVER_MATCHES } : {};
+  #planResend(found: RecordFields | undefined): Partial<RequestPlan> {
+    if (!this.casCall.keepTtl) return {};
+    // This request stores nothing. But if the first one took effect, its result reports this expiry.
+    return { expect: NEVER_MATCHES, ttlMs: undefined, expiresAtMs: found?.expiresAtMs };
   }
 
   #followUp(changes: Partial<RequestPlan>, fail: (error: KvError) => void): void {

@@ -216,7 +216,7 @@ describe('cas', () => {
       const first = await resend();
       expect(await expiryOf(kv)).toBe(keepTtl ? expiresAtMs : undefined);
       expect(await kv.outcome(first.requestId)).toMatchObject({ result: 'applied' });
-      expect(await resend()).toMatchObject({ swapped: true, requestId: first.requestId });
+      expect(await resend()).toEqual({ ...first, swapped: true });
       await text.put('k', stored, { consistency: 'LINEARIZABLE' });
       expect(await resend()).toMatchObject({ swapped: true });
       expect(await text.get('k')).toBe(stored);
