@@ -16,6 +16,8 @@ export interface CsvOptions {
   readonly columns?: readonly string[] | undefined;
   /** Whether a row may omit its last cells, which are then empty. */
   readonly padRows?: boolean | undefined;
+  /** The number of lines to ignore at the beginning, such as titles. */
+  readonly skipLines?: number | undefined;
 }
 
 export interface CsvHeader {
@@ -25,7 +27,7 @@ export interface CsvHeader {
   /** Whether to trim cells. True if the header has white space around its names. */
   readonly isPadded: boolean;
   readonly columns: readonly string[];
-  readonly notes: readonly (string | false)[];
+  readonly note: string | false;
 }
 
 /** `relax_quotes` keeps a quote inside a cell, as in `5" pipe`. */
@@ -62,9 +64,8 @@ export function parseColumns(text: string): readonly string[] {
 }
 
 /**
- * Returns the header: the first row of `lines` that has all required fields, and more non-empty
- * cells than any line above, since it could otherwise be data below the real header. If there is
- * none, it returns the error to throw if no more lines come, or undefined if all are blank.
+ * Returns the first row after the skipped lines, if any, or the error to throw if it lacks a field
+ * and no more lines come. A later row could be data, so the error only suggests it.
  */
 export function findHeader(
   lines: readonly string[],
@@ -74,41 +75,40 @@ export function findHeader(
   const declared = /^sep=([,;\t|])[,;\t|]*\s*$/i.exec(lines[0] ?? '')?.[1];
   const given = options.separator ?? declared;
   const separators = given === undefined ? SEPARATORS : [given];
-  const first = lines.findIndex((line, at) => /[^\s,;|]/.test(line) && !(declared && at === 0));
+  const skipped = options.skipLines ?? (declared ? 1 : 0);
+  const first = lines.findIndex((line, at) => at >= skipped && /[^\s,;|]/.test(line));
   if (first === -1) return undefined;
   if (options.columns !== undefined)
     return matchColumns(lines.slice(first).join(''), first, separators, options.columns, options);
-  let widest = { line: first + 1, columns: [] as string[], width: 0 };
-  const widthAbove = new Map<string, number>();
-  for (let at = first; at < lines.length && at <= MAX_LINES_ABOVE; at++) {
-    const text = lines.slice(at, at + MAX_LINES_ABOVE).join('');
-    for (const separator of separators) {
-      const { cells: columns, raw } = parseRow(text, separator, /* trim */ true);
-      const isPadded = parseRow(raw, separator, /* trim */ false).cells.join() !== columns.join();
-      // Spreadsheets may add separators at the end of a line. They begin no columns.
-      const end = raw.replace(/ *[\r\n]*$/, '');
-      for (let index = end.length - 1; end[index] === separator; index--) columns.pop();
-      const width = columns.filter(Boolean).length;
-      if (width <= (widthAbove.get(separator) ?? 0)) continue;
-      widthAbove.set(separator, width);
-      if (width > widest.width) widest = { line: at + 1, columns, width };
-      const matches = options.fields.map((field) => findColumns(columns, field));
-      if (matches.some(({ length }) => length === 0)) continue;
-      const twice = columns.find((name, index) => columns.indexOf(name) !== index);
-      const unclear = options.fields[matches.findIndex(({ length }) => length > 1)];
-      if (twice !== undefined) throw columnError(at + 1, `it names "${twice}" twice`, columns);
-      if (unclear !== undefined)
-        throw columnError(at + 1, `more than one column matches "${unclear}"`, columns);
-      const notes = [
-        at > first && `The header is line ${at + 1}. The lines above it are ignored.`,
-        isPadded &&
-          'Spaces around cells are trimmed, because the header has spaces around its names.',
-      ];
-      return { linesAbove: at, separator, isPadded, columns, notes };
-    }
+  const readingsAt = (at: number) => separators.map((one) => readHeader(lines, at, one));
+  const findMissing = ({ columns }: CsvHeader) =>
+    options.fields.find((field) => findColumns(columns, field).length === 0);
+  const isComplete = (reading: CsvHeader) => findMissing(reading) === undefined;
+  const readings = readingsAt(first);
+  const header = readings.find(isComplete);
+  if (header === undefined) {
+    const widest = readings.reduce((a, b) => (b.columns.length > a.columns.length ? b : a));
+    const top = lines.slice(0, MAX_LINES_ABOVE + 1);
+    const later = top.findIndex((_, at) => at > first && readingsAt(at).some(isComplete));
+    return columnError(first + 1, `no column "${findMissing(widest)}"`, widest.columns, later);
   }
-  const missing = options.fields.find((field) => findColumns(widest.columns, field).length === 0);
-  return columnError(widest.line, `no column "${missing}"`, widest.columns);
+  const { columns } = header;
+  const twice = columns.find((name, index) => columns.indexOf(name) !== index);
+  if (twice !== undefined) throw columnError(first + 1, `it names "${twice}" twice`, columns);
+  const unclear = options.fields.find((field) => findColumns(columns, field).length > 1);
+  if (unclear === undefined) return header;
+  throw columnError(first + 1, `more than one column matches "${unclear}"`, columns);
+}
+
+function readHeader(lines: readonly string[], linesAbove: number, separator: string): CsvHeader {
+  const text = lines.slice(linesAbove, linesAbove + MAX_LINES_ABOVE).join('');
+  const { cells: columns, raw } = parseRow(text, separator, /* trim */ true);
+  const isPadded = parseRow(raw, separator, /* trim */ false).cells.join() !== columns.join();
+  // Spreadsheets may add separators at the end of a line. They begin no columns.
+  const end = raw.replace(/ *[\r\n]*$/, '');
+  for (let index = end.length - 1; end[index] === separator; index--) columns.pop();
+  const note = 'Spaces around cells are trimmed, because the header has spaces around its names.';
+  return { linesAbove, separator, isPadded, columns, note: isPadded && note };
 }
 
 /** Returns the columns with this name, or else those that differ only in case and spaces. */
@@ -149,16 +149,21 @@ function matchColumns(
   const hasSpaces = parseRow(text, separator, true).cells.some(
     (cell, at) => cell !== (cells[at] ?? ''),
   );
-  const notes = [hasSpaces && `warning: ${line} has spaces around its cells. They are stored too.`];
-  return { linesAbove, separator, isPadded: false, columns, notes };
+  const note = hasSpaces && `warning: ${line} has spaces around its cells. They are stored too.`;
+  return { linesAbove, separator, isPadded: false, columns, note };
 }
 
-function columnError(line: number, problem: string, columns: readonly string[]) {
+/** `linesAbove` counts the lines above a later row that could be the header, or is -1. */
+function columnError(line: number, problem: string, columns: readonly string[], linesAbove = -1) {
   // Keep the message short: at most 30 names, of 60 characters each.
   const shown = columns.slice(0, 30).map((name) => name.slice(0, 60));
-  const more = columns.length > shown.length ? ', …' : '';
+  if (columns.length > shown.length) shown.push('…');
+  const skip =
+    linesAbove === -1
+      ? 'If that line is a title, use --skip-lines.'
+      : `If the header is line ${linesAbove + 1} and no data is above it, give --skip-lines ${linesAbove}.`;
   return new UnreadableInputError(
-    printable(`line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`),
-    "Name the key's column, as in --key 'user/{id}', and check the field names in the other options. If the columns above are not split correctly, specify --separator. If that line is a title, remove it. If the file has no header, name its columns, as in --columns id,name.",
+    printable(`line ${line}: ${problem}; the columns are: ${shown.join(', ')}`),
+    `${skip} Otherwise name the key's column, as in --key 'user/{id}', and check the field names in the other options. If the columns above are not split correctly, specify --separator. If the file has no header, name its columns, as in --columns id,name.`,
   );
 }

@@ -39,7 +39,7 @@ export async function* readCsv(
   if (header instanceof Error) throw header;
   if (header === undefined && head.join('').length <= MAX_ROW_BYTES) return;
   if (header === undefined) throw new UnreadableInputError('the input begins with no CSV row');
-  for (const text of header.notes) if (text) note(text);
+  if (header.note) note(header.note);
   const above = lines.splice(0, header.linesAbove).join('');
   yield* readRows(prepend([lines.join('')], rest), Buffer.byteLength(above), header, options);
 }

@@ -38,7 +38,7 @@ export async function openRecordSource(
   options: SourceOptions,
   note: (text: string) => void,
 ): Promise<RecordSource> {
-  const { from, array, keyedBy, separator, columns, padRows } = options;
+  const { from, array, keyedBy, separator, columns, padRows, skipLines } = options;
   const text = await openText(input.chunks, options.encoding);
   const { start, chunks } = text;
   const totalBytes = text.encoding === 'utf-8' ? input.stats?.size : undefined;
@@ -47,7 +47,7 @@ export async function openRecordSource(
   const etcdOptions = { needsValues: from === 'etcd', isPaged: array !== undefined };
   if (from !== undefined) return { batches: readEtcd(text, etcdOptions), totalBytes };
   const isNested = (array ?? keyedBy) !== undefined;
-  const hasCsvOption = (separator ?? columns ?? padRows) !== undefined;
+  const hasCsvOption = (separator ?? columns ?? padRows ?? skipLines) !== undefined;
   const given = isNested ? 'json' : (options.format ?? (hasCsvOption ? 'csv' : undefined));
   if (given === undefined) rejectForeignExport(start);
   const format = given ?? detectFormat(input.path, start);

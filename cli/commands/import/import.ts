@@ -75,6 +75,7 @@ export function importCommand(): KvCommand {
       'the column names of a CSV file that has no header, separated by commas',
     )
     .option('--pad-rows', 'accept CSV rows that omit their last cells, and store those as empty')
+    .count('--skip-lines <n>', 'ignore this many title lines at the top of a CSV file', 1, 100)
     .option('--array <field>', 'import the elements of this array inside a JSON object')
     .option(
       '--keyed-by <field>',
@@ -134,8 +135,8 @@ Without --key, records must be in export format: {"key": ..., "value": ...}, opt
 Each unused field causes one warning, even with --dry-run.
 
 The format and separator are detected from the start of the file. If they are ambiguous,
-nothing is stored and the error says which option to pass. The CSV header is the first line that
-contains all fields of --key. Title lines above it are skipped, and must have fewer cells.
+nothing is stored and the error says which option to pass. The CSV header is the first line that is
+not blank. If titles are above it, give --skip-lines.
 
 An etcd export that --limit has cut short stops the import. To import it as one of several pages,
 add --array kvs.

@@ -11,6 +11,7 @@ export interface InputOptions {
   /** The names of the columns, as a CSV row. */
   readonly columns?: string;
   readonly padRows?: true;
+  readonly skipLines?: number;
   readonly array?: string;
   readonly keyedBy?: string;
   readonly from?: ForeignStore;
@@ -21,14 +22,15 @@ export async function buildSourceOptions(
   options: InputOptions,
   fields: readonly string[],
 ): Promise<SourceOptions> {
-  const { format, encoding, separator, padRows, array, keyedBy, from } = options;
+  const { format, encoding, separator, padRows, skipLines, array, keyedBy, from } = options;
   const columns =
     options.columns === undefined
       ? undefined
       : (await import('../../input/csv-header.js')).parseColumns(options.columns);
   if (array === '' || keyedBy === '') throw usageError('--array and --keyed-by need a field name');
   // Each of these constants is the name of an option that was given, for the error message.
-  const csvOption = (columns && '--columns') ?? (padRows && '--pad-rows');
+  const csvOption =
+    (columns && '--columns') ?? (padRows && '--pad-rows') ?? (skipLines && '--skip-lines');
   const objectOption = (array && '--array') ?? (keyedBy && '--keyed-by');
   const otherThanCsv =
     (from && '--from') ??
@@ -50,7 +52,7 @@ export async function buildSourceOptions(
       `--columns has no "${missing}"`,
       'It must name every field that --key and the other options use. Without --key, those are key and value.',
     );
-  return { format, encoding, separator, columns, padRows, array, keyedBy, from, fields };
+  return { format, encoding, separator, columns, padRows, skipLines, array, keyedBy, from, fields };
 }
 
 /**
@@ -59,7 +61,7 @@ export async function buildSourceOptions(
  * matches the checkpoints of earlier releases.
  */
 export function describeInputOptions(options: Omit<SourceOptions, 'fields'>): string {
-  const { encoding, separator, from, array, keyedBy, padRows } = options;
+  const { encoding, separator, from, array, keyedBy, padRows, skipLines } = options;
   const columns = options.columns && JSON.stringify(options.columns);
   const described = Object.entries({
     encoding,
@@ -68,6 +70,7 @@ export function describeInputOptions(options: Omit<SourceOptions, 'fields'>): st
     columns,
     array,
     'keyed-by': keyedBy,
+    'skip-lines': skipLines,
   })
     .map(([name, value]) => (value === undefined ? '' : ` --${name} ${value}`))
     .join('');

@@ -211,6 +211,7 @@ describe('an import from another source', () => {
 
   test.each([
     ['short.csv', 'id,name\n1\n', /give (--pad-rows)/, '{"id":"1","name":""}'],
+    ['title.csv', 'Users\n\nid\n1\n', /give (--skip-lines \d+)/, '{"id":"1"}'],
     ['bare.csv', '1,Ada\n', /as in (--columns \S+)\./, '{"id":"1","name":"Ada"}'],
     ['page.json', '{"all users": [\n{"id": 1}\n]}', /give (--array .*)/, '{"id":1}'],
     ['ids.json', '{"1": {"a": 1}, "2": {}}', /give (--keyed-by \w+)/, '{"a":1}'],

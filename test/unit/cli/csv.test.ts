@@ -35,19 +35,15 @@ describe('a CSV file', () => {
     ['separators at the end of lines', 'id,name,,\n1,Ada,,\n2,Bob,,\n'],
     ['separators at the end of rows alone', 'id,name\n1,Ada,\n2,Bob,,\n'],
     ['lines of blanks and of separators', '\nid,name\n   \n1,Ada\n,\n2,Bob\n,\n , \n\n'],
-    ['a title and notes above', 'Users 2026\n\n# from "HR"\nid,name\n1,Ada\n2,Bob\n'],
-    ['titles from a spreadsheet', 'Users,\n,2026\n"Berlin, HR",\nid,name\n1,Ada\n2,Bob\n'],
-    ['a title that has another separator', 'Users, 2026\nid;name\n1;Ada\n2;Bob\n'],
   ])('with %s is read like a tidy file', async (_, text) => {
     for (const chunkBytes of [1, 7, 1_000]) {
       expect(await readStoredEntries(text, { key, chunkBytes })).toEqual(CLEAN);
     }
   });
 
-  test('causes a note for the lines and blanks that are ignored', async () => {
-    const { notes } = await readInput('Users\n\nid, name\n1, Ada\n', { key });
+  test('causes a note for the blanks that are ignored', async () => {
+    const { notes } = await readInput('\nid, name\n1, Ada\n', { key });
     expect(notes).toEqual([
-      'The header is line 3. The lines above it are ignored.',
       'Spaces around cells are trimmed, because the header has spaces around its names.',
     ]);
     expect((await readInput('sep=;\n\nid;name\n1;Ada\n', { key })).notes).toEqual([]);
@@ -139,7 +135,7 @@ describe('the CSV columns that --key names', () => {
   });
 
   test('must exist, and the error for a missing one lists the existing columns', async () => {
-    await expect(readInput('Users\nNr;Name\n1;Ada\n', { key })).rejects.toThrow(
+    await expect(readInput('Users\nNr;Name\n1;Ada\n', { key, skipLines: 1 })).rejects.toThrow(
       'line 2: no column "id"; the columns are: Nr, Name',
     );
     await expect(readInput('id,name\n1,Ada\n', { key, value: 'nmae' })).rejects.toThrow(
@@ -155,18 +151,33 @@ describe('the CSV columns that --key names', () => {
     ['beside an empty cell', '1,Ada,NY\n3,,ID\n4,Di,CA\n'],
   ])('are not found in a row of data that has the name %s', async (_, rows) => {
     for (const chunkBytes of [1, 1_000])
-      await expect(readInput(`Users\nnr,name,state\n${rows}`, { key, chunkBytes })).rejects.toThrow(
-        'line 2: no column "id"; the columns are: nr, name, state',
+      await expect(readInput(`nr,name,state\n${rows}`, { key, chunkBytes })).rejects.toThrow(
+        'line 1: no column "id"; the columns are: nr, name, state',
       );
   });
 
-  test('are found below a title only if it has fewer cells than the header', async () => {
-    await expect(readInput('Users, 2026\nid,name\n1,Ada\n', { key })).rejects.toMatchObject({
-      message: expect.stringContaining('line 1: no column "id"'),
-      advice: expect.stringContaining('If that line is a title, remove it'),
-    });
-    const wider = 'Users, 2026\nid,name,state\n1,Ada,NY\n';
-    expect(await readStoredEntries(wider, { key, value: 'name' })).toEqual(['u/1 = Ada']);
+  test.each([
+    ['below a header with an unnamed column', ',name,state\n0,Ada,\n1,Cy,ID\n2,Di,CA\n'],
+    ['that has another separator', 'nr,tags\n1,a\n2,b\n3,x|id|y\n'],
+    ['inside a quoted cell', 'nr,text\n1,a\n2,"see\nid,name,x\n7,b,c"\n'],
+    ['that begins a second table', 'nr,name\n1,Ada\n\nid,name,state\n3,Cy,NY\n'],
+  ])('are not found in a later line %s', async (_, text) => {
+    await expect(readInput(text, { key })).rejects.toThrow('line 1: no column "id"');
+  });
+
+  test.each([
+    ['a title and notes', 3, 'Users 2026\n\n# from "HR"\nid,name\n1,Ada\n2,Bob\n'],
+    ['titles from a spreadsheet', 3, 'Users,\n,2026\n"Berlin, HR",\nid,name\n1,Ada\n2,Bob\n'],
+    ['a title that has another separator', 1, 'Users, 2026\nid;name\n1;Ada\n2;Bob\n'],
+    ['a title as wide as the header', 1, 'Users, 2026\nid,name\n1,Ada\n2,Bob\n'],
+    ["Excel's separator and a title", 2, 'sep=;\r\nUsers\r\nid;name\r\n1;Ada\r\n2;Bob\r\n'],
+  ])('are found below %s with the --skip-lines that is advised', async (_, skipLines, text) => {
+    for (const chunkBytes of [1, 7, 1_000]) {
+      await expect(readInput(text, { key, chunkBytes })).rejects.toMatchObject({
+        advice: expect.stringContaining(`give --skip-lines ${skipLines}.`),
+      });
+      expect(await readStoredEntries(text, { key, chunkBytes, skipLines })).toEqual(CLEAN);
+    }
   });
 
   test('may have any name', async () => {

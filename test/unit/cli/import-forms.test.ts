@@ -208,12 +208,13 @@ describe('an object that is keyed by id', () => {
   });
 });
 
-describe('the options --columns, --pad-rows, --array and --keyed-by', () => {
+describe('the options --columns, --pad-rows, --skip-lines, --array and --keyed-by', () => {
   test.each<InputOptions>([
     { columns: 'name' },
     { columns: 'id', format: 'json' },
     { padRows: true, array: 'a' },
     { padRows: true, from: 'etcd' },
+    { skipLines: 1, format: 'jsonl' },
     { array: 'a', format: 'csv' },
     { array: 'a', separator: ';' },
     { array: 'a', from: 'consul' },
@@ -231,6 +232,7 @@ describe('the options --columns, --pad-rows, --array and --keyed-by', () => {
     const all: Omit<SourceOptions, 'fields'>[] = [
       {},
       { padRows: true },
+      { skipLines: 1 },
       { array: 'a' },
       { array: 'b' },
       { keyedBy: 'b' },
