@@ -144,6 +144,7 @@ test('a commit that exists only as stages survives if one log loses its end and 
     return isWaiting || n1.log.includes('replica.forgot');
   });
   await cluster.restart([cluster.node('n3')]);
+  expect(n2.log, 'n3 must start within the 30 s that n2 waits').not.toContain('stage.given-up');
   await expectCommitted(cluster, requestId);
 });
 
