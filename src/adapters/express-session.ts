@@ -97,6 +97,9 @@ export function quorateStore<Store extends object>(
     const { ttlOption } = computeLifetime(data, ttlMs);
     if (ttlOption === undefined) return destroy(id);
     const encoded = encodeJson(data);
+    const put = () => bytes.put(id, encoded, ttlOption);
+    // An object that is neither a request's session nor a copy always replaces the session.
+    if (data.id !== id && changesOf(id, data) === undefined) return order.write([id], put);
     const fields = jsonCodec.decode(encoded) as SessionFields;
     const save = async (): Promise<unknown> => {
       const changes = changesOf(id, data);
@@ -106,9 +109,9 @@ export function quorateStore<Store extends object>(
         return changes.save(fields, (apply) =>
           records.atomic(id, (stored) => stored && apply(stored), ttlOption),
         );
-      const written = await bytes.put(id, encoded, ttlOption);
+      const written = await put();
       // The request that has created a session may save it again.
-      if (data.id === id) copies.set(data, new SessionChanges(id, fields));
+      copies.set(data, new SessionChanges(id, fields));
       return written;
     };
     // Updates need not wait for each other, because the SDK combines them in call order.

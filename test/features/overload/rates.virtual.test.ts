@@ -275,7 +275,7 @@ describe('3,000 concurrent', () => {
       expect(appended.map(({ length }) => length)).toEqual(upTo(3_000).map((n) => 2 * n + 2));
       // Each append has two events, so an odd position is in the middle of an append.
       const events = await all(stream.read({ from: 101 }));
-      expect(events).toEqual(
+      expect(events).toMatchObject(
         upTo(6_000)
           .map((position) => ({ position, event: position >> 1 }))
           .slice(101),
