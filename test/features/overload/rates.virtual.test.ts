@@ -275,9 +275,9 @@ describe('3,000 concurrent', () => {
       expect(appended.map(({ length }) => length)).toEqual(upTo(3_000).map((n) => 2 * n + 2));
       // Each append has two events, so an odd position is in the middle of an append.
       const events = await all(stream.read({ from: 101 }));
-      expect(events).toMatchObject(
+      expect(events).toEqual(
         upTo(6_000)
-          .map((position) => ({ position, event: position >> 1 }))
+          .map((position) => ({ position, event: position >> 1, cursor: expect.any(String) }))
           .slice(101),
       );
       expect(await stream.append([0], { expected: 2 })).toEqual({ appended: false, length: 6_000 });
