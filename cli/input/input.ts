@@ -15,6 +15,8 @@ export interface Input {
   readonly chunks: Readable;
 }
 
+const CHUNK_BYTES = 256 * 1024;
+
 /**
  * Opens the file at `path`, or standard input if `path` is `-` or undefined. If there is no path
  * and standard input is a terminal, it throws a usage error with `missingInputMessage`, because the
@@ -27,8 +29,9 @@ export function openInput(path: string | undefined, missingInputMessage: string)
   const stats = statSync(path);
   if (stats.isDirectory()) throw usageError(`${path} is a directory, not a file`);
   // With `start`, each opening reads a file from its beginning, even through /dev/stdin.
-  if (stats.isFile()) return { path, stats, chunks: createReadStream(path, { start: 0 }) };
-  return { path, stats: undefined, chunks: createReadStream(path) };
+  const options = { highWaterMark: CHUNK_BYTES, ...(stats.isFile() && { start: 0 }) };
+  const chunks = createReadStream(path, options);
+  return { path, stats: stats.isFile() ? stats : undefined, chunks };
 }
 
 /** Reads the entire input as one value. Throws beyond `maxBytes`, which no node would store. */
