@@ -19,6 +19,7 @@ const SWEEPS = [
   'features/apps/queue-law.virtual',
   'features/regions/local-levels.virtual',
   'features/streams/laws.virtual',
+  'features/updates/laws.virtual',
   'features/overload/{bursts,fitting-work,laws,rates}.virtual',
   'unit/client/overload.virtual',
   'features/guarantees/*.virtual',

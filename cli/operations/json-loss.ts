@@ -1,10 +1,10 @@
 // Finds what `JSON.parse` would drop in silence. Operations, jobs and events pass through
 // JavaScript values, so they would be stored without it.
 
+import { isRounded } from '../../src/client/api/codecs/json-tree.js';
+
 /** In valid JSON: a string, with its colon if it is a name; a brace; or a number. */
 const TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|[{}]|-?\d[\d.eE+-]*/g;
-/** The most digits that `toPrecision` gives. */
-const MAX_PRECISION = 100;
 const MAX_QUOTED_CHARACTERS = 40;
 
 /** Describes the first repeated field or inexact number in valid JSON text, if it has one. */
@@ -31,17 +31,7 @@ function findNumberProblem(text: string): string | undefined {
   const value = Number(text);
   if (Math.abs(value) > Number.MAX_SAFE_INTEGER)
     return `is beyond ±${Number.MAX_SAFE_INTEGER}, so it could be rounded`;
-  const shortest = String(value);
-  if (shortest === text) return undefined;
-  const digits = significantDigits(text);
-  // C and others print a double with more digits than it needs, as in 0.10000000000000001.
-  const long = value.toPrecision(Math.min(digits.length || 1, MAX_PRECISION));
-  const isExact = [shortest, long].some((each) => significantDigits(each) === digits);
-  return isExact ? undefined : `would be rounded to ${shortest}`;
-}
-
-function significantDigits(number: string): string {
-  return /[1-9](?:\d*[1-9])?/.exec(number.replace(/e.*/i, '').replace('.', ''))?.[0] ?? '';
+  return isRounded(text) ? `would be rounded to ${value}` : undefined;
 }
 
 function shorten(text: string): string {

@@ -60,7 +60,7 @@ export async function otherRealms(kv: Kv): Promise<void> {
 
 export async function updates(kv: Kv): Promise<void> {
   await kv.put('a', '{"count":1,"id":9007199254740993}');
-  await kv.withCodec(COUNT).atomic('a', (old) => ({ count: (old?.count ?? 0) + 1 }));
+  await kv.withCodec(COUNT).atomic('a', (old) => ({ ...old, count: (old?.count ?? 0) + 1 }));
   assert.equal(await kv.get('a'), '{"count":2,"id":9007199254740993}');
 }
 

@@ -178,3 +178,12 @@ export function checkSynchronous<T>(result: T): T {
   result.then(undefined, () => undefined);
   throw invalidArgument('update', 'must return the value itself, not a promise of it');
 }
+
+/** Returns undefined if `work` throws. */
+export function tryOrUndefined<T>(work: () => T): T | undefined {
+  try {
+    return work();
+  } catch {
+    return undefined;
+  }
+}

@@ -1,7 +1,17 @@
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import { checkNoExtra } from '../unknown-options.js';
-import { isThenable, jsonCodec, markAsJson, typeOf, type Codec } from './codec.js';
+import {
+  decodeText,
+  isThenable,
+  jsonCodec,
+  markAsJson,
+  tryOrUndefined,
+  typeOf,
+  type Codec,
+} from './codec.js';
 import type { AsJson } from './as-json.js';
+import { findDifference, parseJsonTree, pathOf } from './json-tree.js';
+import { findLoss, formatPath, type JsonPath } from './lossy-json.js';
 
 /**
  * The subset of Standard Schema (https://standardschema.dev) that the SDK uses. Libraries such as
@@ -27,13 +37,15 @@ interface SchemaIssue {
 const MAX_LISTED_ISSUES = 3;
 const SCHEMA_ADVICE =
   'Correct the value or the schema. A schema gets the value as JSON, in which a Date is text: use z.coerce.date() in zod, or v.toDate() in valibot.';
+const ONE_WAY_ADVICE =
+  'A write stores the output of the schema. Convert this field outside the schema, or use a codec that converts both ways.';
 
 /**
  * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.
  *
  * Without a schema, values are not validated at runtime, and a `Date` is read as its ISO text. With
- * a schema, reads return the schema's output, and a write is rejected if the value would fail
- * validation when read back.
+ * a schema, reads return the schema's output, and writes store it: defaults are filled in, and
+ * unknown fields are dropped. A write fails if the schema would reject or change its own output.
  */
 export function json<V>(schema: StandardSchema<V>): Codec<V>;
 export function json<V>(schema?: StandardSchema<V>): Codec<AsJson<V>>;
@@ -42,11 +54,7 @@ export function json<V>(schema?: StandardSchema<V>, extra?: unknown): Codec<V> {
   if (schema === undefined) return jsonCodec as Codec<V>;
   checkSchema(schema);
   const decode = (bytes: Uint8Array): V => parseWith(schema, 'value', jsonCodec.decode(bytes));
-  const encode = (value: V): Uint8Array => {
-    const bytes = jsonCodec.encode(value);
-    decode(bytes);
-    return bytes;
-  };
+  const encode = (value: V): Uint8Array => encodeOutput(schema, 'value', jsonCodec.encode(value));
   return markAsJson({ name: 'json', encode, decode }, schema);
 }
 
@@ -56,8 +64,52 @@ export function checkSchema(schema: StandardSchema<unknown>): void {
   throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
 }
 
+/**
+ * Returns what a write through `schema` stores for the JSON `input`: the schema's output. Throws
+ * INVALID_ARGUMENT, naming `field`, unless a read would return that output unchanged.
+ */
+export function encodeOutput<V>(
+  schema: StandardSchema<V>,
+  field: string,
+  input: Uint8Array,
+): Uint8Array {
+  const refuse = (path: JsonPath, problem: string): KvError => {
+    const message = `${field}: ${formatPath(path, field)} ${problem}; nothing was written`;
+    return new KvError('INVALID_ARGUMENT', message, { advice: ONE_WAY_ADVICE });
+  };
+  const toText = (output: V): string => {
+    const loss = tryOrUndefined(() => findLoss(output));
+    const text = loss ? undefined : tryOrUndefined(() => JSON.stringify(output));
+    if (text !== undefined) return text;
+    throw refuse(loss?.path ?? [], 'is converted by the schema to something that JSON cannot hold');
+  };
+  const given = decodeText(input) as string;
+  const text = toText(parseWith(schema, field, JSON.parse(given)));
+  if (text === given) return input;
+  const again = validate(schema, field, JSON.parse(text));
+  if (again.issues !== undefined)
+    throw refuse(
+      keysOf(again.issues[0]),
+      'is converted by the schema to something that it rejects',
+    );
+  const reread = toText(again.value);
+  const changed = reread !== text && findDifference(parseJsonTree(text), parseJsonTree(reread));
+  if (changed) throw refuse(pathOf(changed), 'would be converted again by every read');
+  return Buffer.from(text);
+}
+
 /** Returns the schema's output, or throws INVALID_ARGUMENT with its issues, naming `field`. */
 export function parseWith<V>(schema: StandardSchema<V>, field: string, value: unknown): V {
+  const result = validate(schema, field, value);
+  if (result.issues === undefined) return result.value;
+  const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
+  const more = result.issues.length - listed.length;
+  const rest = more > 0 ? `; and ${more} more` : '';
+  const message = `${field}: does not match the schema: ${listed.join('; ')}${rest}`;
+  throw new KvError('INVALID_ARGUMENT', message, { advice: SCHEMA_ADVICE });
+}
+
+function validate<V>(schema: StandardSchema<V>, field: string, value: unknown): SchemaResult<V> {
   const result = schema['~standard'].validate(value);
   if (isThenable(result)) {
     // Nobody awaits the promise. Without a handler its rejection would end the process.
@@ -68,16 +120,18 @@ export function parseWith<V>(schema: StandardSchema<V>, field: string, value: un
       'cannot be validated: either a transform or refinement of the schema threw on it, or the schema is asynchronous, which a codec does not support',
     );
   }
-  if (result.issues === undefined) return result.value;
-  const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
-  const more = result.issues.length - listed.length;
-  const rest = more > 0 ? `; and ${more} more` : '';
-  const message = `${field}: does not match the schema: ${listed.join('; ')}${rest}`;
-  throw new KvError('INVALID_ARGUMENT', message, { advice: SCHEMA_ADVICE });
+  return result;
 }
 
 /** Formats an issue as in `address.street: must be a string`. */
-function describeIssue({ message, path = [] }: SchemaIssue): string {
-  const keys = path.map((part) => String(typeof part === 'object' ? part.key : part));
-  return keys.length === 0 ? message : `${keys.join('.')}: ${message}`;
+function describeIssue(issue: SchemaIssue): string {
+  const keys = keysOf(issue);
+  return keys.length === 0 ? issue.message : `${keys.join('.')}: ${issue.message}`;
+}
+
+function keysOf(issue: SchemaIssue | undefined): JsonPath {
+  return Array.from(issue?.path ?? [], (part) => {
+    const key = typeof part === 'object' ? part.key : part;
+    return typeof key === 'number' ? key : String(key);
+  });
 }

@@ -26,11 +26,11 @@ export function checkLossless(value: unknown, path: JsonPath = NO_PATH): void {
 }
 
 /** Formats a path as in `value.items[3].tags`. */
-export function formatPath(path: JsonPath): string {
+export function formatPath(path: JsonPath, root = 'value'): string {
   const steps = path.map((step) =>
     /^[a-z_$][\w$]*$/i.test(String(step)) ? `.${step}` : `[${JSON.stringify(step)}]`,
   );
-  return `value${steps.join('')}`;
+  return `${root}${steps.join('')}`;
 }
 
 /**
@@ -55,6 +55,7 @@ function findLossInPrimitive(value: unknown): Loss | undefined {
   if (typeof value === 'number')
     return Number.isFinite(value) ? undefined : createLoss(String(value));
   if (typeof value === 'function') return createLoss('a function', 'Call it, or leave it out.');
+  if (typeof value === 'bigint' && !('toJSON' in BigInt.prototype)) return createLoss('a BigInt');
   return typeof value === 'symbol' ? createLoss('a symbol') : undefined;
 }
 

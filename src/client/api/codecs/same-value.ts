@@ -2,12 +2,9 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { KvError } from '../../../core/errors.js';
-import { isObject } from '../checks.js';
 import { formatKey } from '../entry.js';
-import { decodeText, jsonCodec, jsonFormatOf, type Codec } from './codec.js';
-
-/** Matches a whole string or number of a JSON text. */
-const JSON_LITERAL = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+import { decodeText, jsonCodec, jsonFormatOf, tryOrUndefined, type Codec } from './codec.js';
+import { isRounded, listUnread, parseJsonTree } from './json-tree.js';
 
 /**
  * Whether reading `stored` gives the value that `codec` encodes as `expected`. Encodings are
@@ -44,25 +41,12 @@ export function readsAs<V>(
 
 /** Says what `read`, which is `stored` after decoding and encoding, may have lost. */
 function describeLoss(stored: Uint8Array, read: Uint8Array): string | undefined {
-  try {
-    if (!isPartOf(jsonCodec.decode(stored), jsonCodec.decode(read)))
-      return 'omits or converts a field';
-  } catch {
-    return 'and encoding it again gives other bytes';
-  }
-  const rounded = decodeText(stored)
-    ?.match(JSON_LITERAL)
-    ?.find((text) => !text.startsWith('"') && digitsOf(text) !== digitsOf(String(Number(text))));
-  return rounded && `rounds the number ${rounded}`;
-}
-
-/** Whether `whole` has everything that `part` has. It may have more fields, such as defaults. */
-function isPartOf(part: unknown, whole: unknown): boolean {
-  if (!isObject(part) || !isObject(whole)) return part === whole;
-  return Object.entries(part).every(([name, field]) => isPartOf(field, Reflect.get(whole, name)));
-}
-
-/** Returns the significant digits of a number, such as `15` for `1.50e3`. */
-function digitsOf(text: string): string {
-  return text.replaceAll(/e.*|\D/gi, '').replaceAll(/^0+|0+$/g, '');
+  const [before, after] = [stored, read].map(
+    (bytes) =>
+      tryOrUndefined(() => [jsonCodec.decode(bytes)]) && parseJsonTree(decodeText(bytes) as string),
+  );
+  if (!before || !after) return 'and encoding it again gives other bytes';
+  const [node] = listUnread(before, after)[0] ?? [];
+  if (node === undefined) return undefined;
+  return isRounded(node.text) ? `rounds the number ${node.text}` : 'omits or converts a field';
 }

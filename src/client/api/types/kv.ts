@@ -159,9 +159,10 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * key does not exist. It can modify its argument, but must return it. To delete the key, return
    * {@link DELETE}. Returning undefined fails the call, unless the key does not exist.
    *
-   * JSON fields that `update` leaves alone keep their stored values, even if the schema converts or
-   * omits them. Nothing is written if the value and the expiry are unchanged. The key keeps its
-   * expiry, unless `ttlMs` sets a new one or `keepTtl: false` removes it.
+   * If `update` modifies or spreads its argument, the top-level JSON fields that it leaves alone
+   * keep their stored values, even if the schema converts or omits them. The call fails if such a
+   * field would be lost. Nothing is written if the value and the expiry are unchanged. The key
+   * keeps its expiry, unless `ttlMs` sets a new one or `keepTtl: false` removes it.
    *
    * If the response to the write is lost, the SDK asks the cluster for the outcome. This can take
    * up to one second beyond `timeoutMs`.

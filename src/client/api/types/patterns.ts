@@ -89,8 +89,8 @@ export interface Patterns<V> {
 
 export interface SchemaOptions<T> {
   /**
-   * A Standard Schema for the jobs or events. Invalid ones are rejected, and readers get the
-   * schema's output. Default: no validation, whatever the codec of the Kv.
+   * A Standard Schema for the jobs or events. Invalid ones are rejected, and the schema's output
+   * is stored and read. Default: no validation, whatever the codec of the Kv.
    */
   readonly schema?: StandardSchema<T> | undefined;
 }

@@ -80,7 +80,7 @@ export interface TransactionContext<V> extends TransactionWrites<V> {
   getMany(keys: Iterable<Key>): Promise<(V | undefined)[]>;
   /**
    * Stores a value at the commit. Of several puts to one key, the last wins. If you have read the
-   * key with the same codec, the fields that its schema hides or converts keep their stored values.
+   * key, the put keeps what its schema omits or converts, or throws, as {@link Kv.atomic} does.
    */
   put(key: Key, value: V, options?: TransactionPutOptions): void;
   /**

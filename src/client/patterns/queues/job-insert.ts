@@ -11,7 +11,7 @@ import { MAX_TTL_MS } from '../../../core/limits.js';
 import { formatVersion } from '../../../core/records/version.js';
 import { checkInteger } from '../../api/checks.js';
 import { bytesCodec, encodeText, jsonCodec, textCodec } from '../../api/codecs/codec.js';
-import { parseWith, type StandardSchema } from '../../api/codecs/json.js';
+import { encodeOutput, type StandardSchema } from '../../api/codecs/json.js';
 import { encodeJson } from '../../api/entry.js';
 import type { Entry } from '../../api/types/options.js';
 import type { AddOptions, AddResult, JobState } from '../../api/types/queues.js';
@@ -55,12 +55,11 @@ export function checkJob<T>(
   // 0 means the same as no `keepIdMs`.
   const keepIdMs = checkInteger('keepIdMs', options.keepIdMs ?? 0, 0, MAX_TTL_MS) || undefined;
   if (keepIdMs && id === undefined) throw invalidArgument('keepIdMs', 'requires id');
-  const json = encodeJson(data);
+  const json = schema ? encodeOutput(schema, 'data', encodeJson(data)) : encodeJson(data);
   // Leave room for the job's other fields.
   const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
   if (json.length > limit)
     throw invalidArgument('data', `has ${json.length} bytes, the limit is ${limit}`);
-  if (schema) parseWith(schema, 'data', jsonCodec.decode(json));
   return { data: jsonCodec.decode(json) as T, id, delayMs, keepIdMs };
 }
 

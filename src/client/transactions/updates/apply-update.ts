@@ -1,21 +1,16 @@
 // Runs the synchronous callback of `kv.atomic` or of a saga's `tx.update`.
-//
-// A `ValueEditor` decodes and encodes the values, and keeps what decoding would lose, such as
-// hidden fields. For that, it marks objects with *trackers*, which the application must not get.
 
 import { KvError } from '../../../core/errors.js';
 import type { ItemWrite } from '../../../core/transactions/transaction.js';
 import { checkFlag, isObject } from '../../api/checks.js';
-import { jsonFormatOf } from '../../api/codecs/codec.js';
+import { jsonFormatOf, tryOrUndefined } from '../../api/codecs/codec.js';
 import { isDelete } from '../../api/delete.js';
 import { formatKey } from '../../api/entry.js';
 import type { UpdateResult } from '../../api/types/linearizable.js';
 import type { Lifetime } from '../../api/types/transactions.js';
 import { parseLifetime } from '../../requests/request-plan.js';
-import { decodeCopy } from './custom-codec.js';
-import { tryOrUndefined } from './json-tree.js';
 import type { EditorSettings, Encoded, StoredValue } from './value-editor.js';
-import { ValueEditor } from './value-editor.js';
+import { decodeCopy, ValueEditor } from './value-editor.js';
 import { runUpdate } from '../../api/running-callback.js';
 
 /** The lifetime applies unless `keepTtl` is set and the key has an expiry. */
@@ -53,16 +48,15 @@ export function applyUpdate<V>(
       originals.map(({ value }) => value),
     );
     const values = originals.map((original, index) => toNewValue(original, results[index]));
-    const puts = originals.map((original, index) => {
+    const encoded = originals.map((original, index) => {
       const next = values[index];
-      if (next !== undefined) return editor.put(original, next);
+      if (next !== undefined) return editor.put(original.codec, original.key, next, [original]);
       editor.delete(original.key);
       return undefined;
     });
-    const encoded = puts.map((encode) => encode?.());
     const writes = originals.map((one, at) => toWrite(one, encoded[at], options));
     if (isExpiring(options)) checkNoBystanderExpires(originals, encoded);
-    editor.checkHiddenFields();
+    editor.checkMoves();
     const returned = editor.removeTrackers(values);
     return { values: originals.map((one, at) => toResult(one, returned[at], encoded[at])), writes };
   } catch (error) {
@@ -91,7 +85,7 @@ function checkNoBystanderExpires(
 ): void {
   const unchanged = originals.filter(({ stored }, at) => {
     const next = encoded[at];
-    return next ? next.isUntouched === true || isStored(next, stored) : stored === undefined;
+    return next ? next.isUntouched === true : stored === undefined;
   });
   const permanent = unchanged.find(({ stored }) => stored && !isExpiring(stored));
   if (permanent === undefined || unchanged.length === originals.length) return;

@@ -1,47 +1,20 @@
-// Decodes and encodes the values of every read-modify-write, so that what a callback leaves
-// unchanged keeps its stored form. Usually decoding loses nothing, and the result is simply
-// encoded. Otherwise the result is merged with the stored text. The section "Updates" of
-// ../../README.md lists the files that take part.
-//
-// A JSON value's `format` is its codec's schema, or true if there is none. A `PartMapping` pairs
-// each part of a written value with the part that the callback read and made it from.
+// Decodes and encodes the values of every read-modify-write, by the rules in
+// ../../docs/updates.md. Usually a read is exact, and the result is simply encoded.
 
+import { isDeepStrictEqual } from 'node:util';
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
 import { checkValue } from '../../../core/limits.js';
 import type { ValueWithExpiry } from '../../../core/transactions/transaction.js';
 import { isObject } from '../../api/checks.js';
-import {
-  decodeText,
-  isThenable,
-  jsonFormatOf,
-  type Codec,
-  type JsonFormat,
-} from '../../api/codecs/codec.js';
-import { findLoss } from '../../api/codecs/lossy-json.js';
-import { encodeValue } from '../../api/entry.js';
+import { isThenable, jsonFormatOf, tryOrUndefined, type Codec } from '../../api/codecs/codec.js';
+import { decodeValue, encodeValue, formatKey } from '../../api/entry.js';
 import type { Connection } from '../../connection/connection.js';
-import {
-  decodeCopy,
-  encodesPlainJson,
-  encodeWithCustomCodec,
-  isJsonContainer,
-} from './custom-codec.js';
-import { checkPut } from './hidden-fields.js';
-import { checkItemOrder } from './item-order.js';
-import { JsonMerge } from './json-merge.js';
-import { describeValue, isSameJson, minify, tryOrUndefined, type JsonNode } from './json-tree.js';
-import { PartMapping, type NewValue } from './part-mapping.js';
-import { ReadObjects, type JsonRead } from './read-objects.js';
-import { SchemaMerge } from './schema-merge.js';
+import { encodeResult } from './encode-result.js';
+import { JsonRead, partsOf } from './json-read.js';
+import { refuseLoss } from './refusals.js';
 
 export type EditorSettings = Pick<Connection, 'limits'>;
-
-export interface Encoded {
-  readonly bytes: Uint8Array;
-  /** Set if the callback has changed nothing. A generated default may still change the bytes. */
-  readonly isUntouched?: boolean;
-}
 
 /** A key's current value, and the codec with which a callback uses it. */
 export interface StoredValue<V = unknown> {
@@ -53,205 +26,156 @@ export interface StoredValue<V = unknown> {
 export interface OriginalValue<V = unknown> extends StoredValue<V> {
   /** The decoded value, which the callback may modify in place. */
   readonly value: V | undefined;
-  /** Set if the value is JSON that can be merged. */
-  readonly jsonRead?: JsonRead | undefined;
+  readonly json?: JsonRead | undefined;
+  /** The value of the `TRACKER` property, if the read was not exact. */
+  readonly token?: symbol;
 }
 
-interface Put extends NewValue {
-  readonly format: JsonFormat;
-  /** The mapping from which its bytes were last computed. */
-  mapping: PartMapping;
+export interface Encoded {
+  readonly bytes: Uint8Array;
+  /** Set if the callback has changed nothing. A generated default may still change the bytes. */
+  readonly isUntouched?: boolean;
 }
 
-interface KeyState {
-  /** The values that were read since the callback last deleted the key. */
-  readonly jsonReads: JsonRead[];
-  /** The values that were read before that delete. */
-  readonly deleted: JsonRead[];
-  /**
-   * Earlier puts that the callback has read back and updated again. Their bytes can no longer
-   * change.
-   */
-  readonly finalPuts: Put[];
-  put?: Put | undefined;
+interface InexactValue extends OriginalValue {
+  readonly json: JsonRead;
 }
 
-/** The reads and writes of one run of a callback. It builds no trees while decoding is exact. */
+/** Marks a top-level object that was not read exactly. Spreading copies it, and cloning does not. */
+const TRACKER = Symbol('quorate.tracker');
+
+/** The reads and writes of one run of a callback. */
 export class ValueEditor {
-  /** By the keys' bytes as Latin-1 strings. Undefined until a JSON value is read. */
-  #keys: Map<string, KeyState> | undefined;
-  /** Undefined until decoding a value has lost something. */
-  #readObjects: ReadObjects | undefined;
-  /** The values that were read before `#readObjects` was created. They are added to it then. */
-  readonly #exactReads: [unknown, JsonRead][] = [];
-  /** Caches the result of `#mapAllPuts` until the next write. */
-  #mapping: PartMapping | undefined;
+  readonly #inexact: InexactValue[] = [];
+  /** The last write of each key, by its bytes as a Latin-1 string. */
+  readonly #writes = new Map<string, { key: Uint8Array; kind: 'delete' | 'object' | 'other' }>();
 
   constructor(private readonly connection: EditorSettings) {}
 
-  /** `isDeleted` is set if the callback has deleted the key while it was being read. */
-  read<V>({ codec, key, stored }: StoredValue<V>, isDeleted = false): OriginalValue<V> {
+  read<V>({ codec, key, stored }: StoredValue<V>): OriginalValue<V> {
     if (stored === undefined) return { codec, key, stored, value: undefined };
     let value = decodeCopy(codec, stored.value, key);
     if (isThenable(value))
       throw invalidArgument('codec', 'must return the value itself, not a promise of it');
-    const format =
-      jsonFormatOf(codec) ??
-      (isObject(value) && isJsonContainer(stored.value) && encodesPlainJson(codec, value) && codec);
-    if (!format) return { codec, key, stored, value };
-    const text = decodeText(stored.value) as string;
-    const encoded = tryOrUndefined(() => JSON.stringify(value));
-    // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
-    const isExact =
-      (encoded === text || encoded === minify(text)) &&
-      (format === true || findLoss(value) === undefined);
-    const { jsonReads, deleted, put } = this.#stateOf(key);
-    const reads = isDeleted ? deleted : jsonReads;
-    const last = reads.findLast((one) => one.format === format);
-    const jsonRead = last?.text === text ? last : { text, encoded, codec, format };
-    if (jsonRead !== last) reads.push(jsonRead);
-    if (isDeleted) this.#mapping = undefined;
-    if (isExact && !this.#readObjects) {
-      this.#exactReads.push([value, jsonRead]);
-    } else {
-      this.#readObjects ??= new ReadObjects();
-      for (const earlier of this.#exactReads.splice(0))
-        this.#readObjects.add(...earlier, /* isExact */ true);
-      value = this.#readObjects.add(value, jsonRead, isExact);
-      if (jsonRead !== last && put?.format === format)
-        put.mapping.link(jsonRead.rootPart, put.next);
+    const json = JsonRead.of(codec, stored.value, value);
+    if (!json || json.isExact) return { codec, key, stored, value, json };
+    const token = Symbol(formatKey(key));
+    if (isObject(value) && !Array.isArray(value)) {
+      // A schema may freeze its output.
+      if (!Object.isExtensible(value) && value.constructor === Object) value = { ...value };
+      Reflect.set(value as object, TRACKER, token);
     }
-    return { codec, key, stored, value, jsonRead };
+    const original = { codec, key, stored, value, json, token };
+    this.#inexact.push(original);
+    return original;
   }
 
-  /**
-   * Captures `next` as the update of `original`, and returns a function that encodes it. Until the
-   * callback ends, a write of another key can still change the bytes.
-   */
-  put<V>(original: OriginalValue<V>, next: V): () => Encoded {
-    const { codec, key, stored, jsonRead } = original;
-    // A put that updates no value replaces whatever other codecs have read from the key.
-    if (!stored) this.delete(key);
-    // An unchanged primitive keeps its stored bytes.
-    let bytes = !isObject(next) && Object.is(next, original.value) ? stored?.value : undefined;
-    const isJson = !bytes && (stored ? jsonRead : this.#readObjects) && !isThenable(next);
-    const format = isJson && (jsonFormatOf(codec) ?? (this.#isPlainJson(original, next) && codec));
-    // A value without a tree, such as a circular one, is left to the codec, which reports the
-    // error.
-    const tree = format && this.#readObjects && tryOrUndefined(() => describeValue(next));
-    if (tree) return this.#putMerged(original, tree, format);
-    bytes ??=
-      stored && !format && isObject(next)
-        ? encodeWithCustomCodec(original, stored.value, next)
-        : Buffer.from(encodeValue(codec, next));
-    if (stored && format && decodeText(bytes) === jsonRead?.encoded) bytes = stored.value;
-    const encoded = { bytes: this.#checkSize(bytes) };
-    if (this.#readObjects) this.#replacePut(key, undefined);
-    return () => encoded;
+  /** Encodes `next`. `reads` are the callback's reads of the key since it last deleted it. */
+  put<V>(codec: Codec<V>, key: Uint8Array, next: V, reads: readonly OriginalValue[]): Encoded {
+    const comparable = reads.filter((read) => isSameFormat(read.codec, codec));
+    const original = comparable.findLast((read) => isOriginal(read, next)) ?? comparable.at(-1);
+    const loss = original ? undefined : reads.at(-1)?.json?.lost[0];
+    if (loss) throw refuseLoss(key, loss, 'writes the key with another codec');
+    const encoded = original?.stored
+      ? this.#update(original, original.stored.value, next)
+      : { bytes: this.#encode(codec, key, next) };
+    const problem = checkValue(encoded.bytes.length, this.connection.limits);
+    if (problem !== undefined) throw problem;
+    const isLeftAlone = encoded.isUntouched && original && isOriginal(original, next);
+    const isNewObject = isObject(next) && !ArrayBuffer.isView(next) && !isLeftAlone;
+    this.#writes.set(toLatin1(key), { key, kind: isNewObject ? 'object' : 'other' });
+    return encoded;
   }
 
   delete(key: Uint8Array): void {
-    if (!this.#keys) return;
-    const state = this.#stateOf(key);
-    state.deleted.push(...state.jsonReads.splice(0));
-    state.finalPuts.length = 0;
-    state.put = this.#mapping = undefined;
+    this.#writes.set(toLatin1(key), { key, kind: 'delete' });
   }
 
-  /** Call this after the last write. Throws if hidden fields would be lost. */
-  checkHiddenFields(): void {
-    if (!this.#readObjects || ![...this.#readObjects.jsonReads.keys()].some((one) => one.hidesData))
-      return;
-    const mapping = this.#mapAllPuts();
-    for (const { put, finalPuts } of this.#keys?.values() ?? []) {
-      for (const one of finalPuts) checkPut(one, one.mapping, mapping);
-      if (put) checkPut(put, mapping, mapping);
+  /** Call this after the last write. Throws if a record may have moved without a part of it. */
+  checkMoves(): void {
+    for (const { key, json } of this.#inexact) {
+      if (!json.lost[0] || this.#writes.get(toLatin1(key))?.kind !== 'delete') continue;
+      const target = [...this.#writes.values()].find(({ kind }) => kind === 'object');
+      const action = target && `deletes the key, which may be a move to ${formatKey(target.key)}`;
+      if (action) throw refuseLoss(key, json.lost[0], action);
     }
   }
 
   /** Call this with what the callback returned or threw, and pass the result to the application. */
   removeTrackers<T>(result: T): T {
-    return this.#readObjects ? this.#readObjects.removeTrackers(result) : result;
+    if (this.#inexact.length === 0) return result;
+    const objects = new Set([result, ...this.#inexact.map(({ value }) => value)].filter(isObject));
+    for (const object of objects) {
+      Reflect.deleteProperty(object, TRACKER);
+      for (const part of partsOf(object)) if (isObject(part)) objects.add(part);
+    }
+    return result;
   }
 
-  /** Whether a custom codec has read plain JSON, and also encodes `next` as plain JSON. */
-  #isPlainJson<V>({ codec, jsonRead }: OriginalValue<V>, next: V): boolean {
-    const read = jsonRead ? [jsonRead] : [...(this.#readObjects?.jsonReads.values() ?? [])];
-    return read.some(({ format }) => format === codec) && encodesPlainJson(codec, next);
+  #encode(
+    codec: Codec<unknown>,
+    key: Uint8Array,
+    result: unknown,
+    original?: OriginalValue,
+  ): Uint8Array {
+    const { json, stored } = original ?? {};
+    if (!json && this.#inexact.length === 0) return Buffer.from(encodeValue(codec, result));
+    const isOwn = !!original && isOriginal(original, result);
+    return encodeResult({
+      codec,
+      key,
+      result,
+      read: json ?? (stored && jsonFormatOf(codec) && JsonRead.ofPlain(codec, stored.value)),
+      isOriginal: isOwn,
+      isForeign: !isOwn && isObject(result) && TRACKER in result,
+      isOneWay: this.#inexact.some((one) => isSameFormat(one.codec, codec) && one.json.isOneWay),
+      rounded: new Set(this.#inexact.flatMap((one) => one.json.rounded)),
+    });
   }
 
-  #putMerged(
-    { codec, key, jsonRead }: OriginalValue,
-    next: JsonNode,
-    format: JsonFormat,
-  ): () => Encoded {
-    const values = this.#readObjects as ReadObjects;
-    const base = jsonRead?.rootPart;
-    const deleted = new Set(this.#stateOf(key).deleted.flatMap(({ rootPart }) => rootPart ?? []));
-    const all = base?.hidesData ? [...values.jsonReads] : [];
-    const otherValues = all.flatMap(([root, one]) =>
-      one.format === format && root !== base ? root : [],
-    );
-    const value = { next, base, deleted, otherValues, identities: values.identify(next, format) };
-    const put = {
-      ...value,
-      format,
-      mapping: new PartMapping([value], /* staysElsewhere */ ({ root }) => root !== base),
-    };
-    const encode = (mapping: PartMapping): Encoded => {
-      put.mapping = mapping;
-      const sources = Array.from(mapping.relocated, (node) => mapping.inheritsFrom.get(node)?.root);
-      for (const root of new Set([base, ...sources])) {
-        const source = root?.hidesData && values.jsonReads.get(root);
-        if (source) checkItemOrder(root, mapping, source.codec);
-      }
-      const first = new JsonMerge(next, mapping, values.storedTexts);
-      const isUntouched = first.text === base?.stored?.text && isSameJson(next, base.read);
-      const verify = () => (format === true ? first : new SchemaMerge(first, codec).run());
-      // An update that changes nothing does not fail, whatever the schema does.
-      const merge = isUntouched ? (tryOrUndefined(verify) ?? first) : verify();
-      merge.checkLosses();
-      const text = jsonRead && merge.text === base?.stored?.text ? jsonRead.text : merge.text;
-      return { bytes: this.#checkSize(Buffer.from(text)), isUntouched };
-    };
-    // Whether an object from another place is a move or a copy depends on later writes. A value
-    // with such an object is encoded when its bytes are needed, and any other value now.
-    const early = put.mapping.relocated.size > 0 ? undefined : encode(put.mapping);
-    this.#replacePut(key, put);
-    // If only one value is involved, its mapping is that of the whole update.
-    if (base && this.#keys?.size === 1 && values.jsonReads.size === 1) this.#mapping = put.mapping;
-    return () => early ?? encode(this.#mapAllPuts());
+  #update(original: OriginalValue, stored: Uint8Array, next: unknown): Encoded {
+    const { codec, key, json } = original;
+    const untouched = { bytes: stored, isUntouched: true };
+    if (isPlainlyUntouched(original, stored, next)) return untouched;
+    const encode = (): Uint8Array => this.#encode(codec, key, next, original);
+    if (!json?.isUnchanged(next, isOriginal(original, next))) {
+      const bytes = encode();
+      return { bytes, isUntouched: Buffer.compare(bytes, stored) === 0 };
+    }
+    if (json.readsAsSeen(json.stored.text)) return untouched;
+    // A default that differs on every read is stored, because the callback may have used it.
+    return { ...untouched, bytes: tryOrUndefined(encode) ?? stored };
   }
+}
 
-  #stateOf(key: Uint8Array): KeyState {
-    const name = toLatin1(key);
-    const state = this.#keys?.get(name) ?? { jsonReads: [], deleted: [], finalPuts: [] };
-    (this.#keys ??= new Map()).set(name, state);
-    return state;
-  }
+/**
+ * Decodes a copy, because a codec may return the bytes themselves, which the callback may modify.
+ */
+export function decodeCopy<V>(codec: Codec<V>, bytes: Uint8Array, key: Uint8Array): V {
+  return decodeValue(codec, Buffer.from(bytes), key);
+}
 
-  #replacePut(key: Uint8Array, put: Put | undefined): void {
-    const state = this.#stateOf(key);
-    if (state.put && put?.base && put.base !== state.put.base) state.finalPuts.push(state.put);
-    state.put = put;
-    this.#mapping = undefined;
-  }
+/** JSON codecs with the same schema are interchangeable. Any other codec matches only itself. */
+function isSameFormat(a: Codec<unknown>, b: Codec<unknown>): boolean {
+  return (jsonFormatOf(a) ?? a) === (jsonFormatOf(b) ?? b);
+}
 
-  /** Maps the latest puts of all keys together, which recognizes moves between keys. */
-  #mapAllPuts(): PartMapping {
-    if (this.#mapping) return this.#mapping;
-    const states = [...(this.#keys?.values() ?? [])];
-    const overwritten = states.flatMap(({ deleted, jsonReads, put }) =>
-      deleted.concat(jsonReads.filter(({ format }) => format === put?.format)),
-    );
-    const roots = new Set(overwritten.map(({ rootPart }) => rootPart));
-    const puts = states.flatMap(({ put }) => put ?? []);
-    return (this.#mapping = new PartMapping(puts, ({ earliest }) => !roots.has(earliest.root)));
-  }
+/** Whether `next` is the value that was read, or a spread copy of it. */
+function isOriginal({ value, token }: OriginalValue, next: unknown): boolean {
+  return next === value || (!!token && isObject(next) && Reflect.get(next, TRACKER) === token);
+}
 
-  #checkSize(bytes: Uint8Array): Uint8Array {
-    const problem = checkValue(bytes.length, this.connection.limits);
-    if (problem !== undefined) throw problem;
-    return bytes;
-  }
+/** Whether `next` is the primitive that was read, or a custom codec's unmodified object. */
+function isPlainlyUntouched(original: OriginalValue, stored: Uint8Array, next: unknown): boolean {
+  const { codec, key, value, json } = original;
+  if (!Object.is(next, value)) return false;
+  if (!isObject(next)) return true;
+  if (jsonFormatOf(codec) || json?.isExact === false) return false;
+  const fresh = decodeCopy(codec, stored, key);
+  // `structuredClone` drops the class of an instance, whose private state could hide a change.
+  const isEqual = (): boolean =>
+    isDeepStrictEqual(next, fresh) && isDeepStrictEqual(next, structuredClone(fresh));
+  const encodesEqually = (): boolean =>
+    Buffer.from(encodeValue(codec, next)).equals(encodeValue(codec, fresh));
+  return !!(tryOrUndefined(isEqual) || tryOrUndefined(encodesEqually));
 }
