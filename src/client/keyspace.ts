@@ -83,7 +83,7 @@ import {
   checkNothingAfter,
   rejectIfExtra,
 } from './api/unknown-options.js';
-import { updateTogether, readTogether } from './transactions/multi-key-calls.js';
+import { updateTogether, readTogether } from './transactions/multi-key.js';
 import { noteRequest, refuseInCallback, runOutside } from './api/running-callback.js';
 
 type UpdateOne<V> = (current: V | undefined) => UpdateResult<V>;

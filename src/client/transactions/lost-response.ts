@@ -22,11 +22,18 @@ export interface RecoverableTask<R> {
   resultIfApplied?: ((write: AppliedWrite) => R | Promise<R>) | undefined;
 }
 
+/** The response to a write was lost, but the write was not applied, and never will be. */
+export class NotWrittenError extends KvError {
+  constructor(cause: KvError) {
+    super(cause.code, `${cause.message} (nothing was written)`, { cause });
+  }
+}
+
 /**
  * Like {@link enqueue}, which runs `task` once it has reached the front of the connection's queues
  * for the keys `names`. But this also queries the outcome of a write whose response was lost. If
- * the write was not applied, the call fails. A retry would break the call order, because later
- * calls on the same keys have run in the meantime.
+ * the write was not applied, it throws {@link NotWrittenError}. A retry would break the call order,
+ * because later calls on the same keys have run in the meantime.
  */
 export function enqueueAndRecover<T extends RecoverableTask<R>, R>(
   retry: RetryContext,
@@ -38,34 +45,16 @@ export function enqueueAndRecover<T extends RecoverableTask<R>, R>(
   return enqueue(retry, names, strategy, task).catch(async (error: unknown) => {
     const { resultIfApplied } = task;
     if (!(error instanceof KvError) || error.outcome !== 'unknown' || !resultIfApplied) throw error;
-    const write = await findAppliedWrite(retry, error, clusterIdentity);
-    if (write === undefined) throw buildNotWrittenError(error);
-    return resultIfApplied(write);
+    const { code, requestId } = error;
+    if (code === 'WRONG_CLUSTER' || requestId === undefined) throw error;
+    const outcome = await queryOutcome(retry, requestId).catch(() => undefined);
+    // A replacement cluster never saw the write, and would wrongly report that it had no effect.
+    // The identity is empty if no node had reported it yet.
+    const isReplaced = clusterIdentity !== '' && clusterIdentity !== retry.connection.map.identity;
+    if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
+    if (outcome.result !== 'applied') throw new NotWrittenError(error);
+    return resultIfApplied({ version: outcome.version, requestId });
   });
-}
-
-/**
- * Queries the outcome of the write that has failed with `error`. Returns undefined if the write was
- * not applied, and the query ensures that it never will be. Throws `error` if the cluster cannot
- * tell. `clusterIdentity` identifies the cluster that the write was sent to.
- */
-export async function findAppliedWrite(
-  retry: RetryContext,
-  error: KvError,
-  clusterIdentity: string,
-): Promise<AppliedWrite | undefined> {
-  const { code, requestId } = error;
-  if (code === 'WRONG_CLUSTER' || requestId === undefined) throw error;
-  const outcome = await queryOutcome(retry, requestId).catch(() => undefined);
-  // A replacement cluster never saw the write, and would wrongly report that it had no effect.
-  // The identity is empty if no node had reported it yet.
-  const isReplaced = clusterIdentity !== '' && clusterIdentity !== retry.connection.map.identity;
-  if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
-  return outcome.result === 'applied' ? { version: outcome.version, requestId } : undefined;
-}
-
-export function buildNotWrittenError(cause: KvError): KvError {
-  return new KvError(cause.code, `${cause.message} (nothing was written)`, { cause });
 }
 
 async function queryOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {

@@ -10,7 +10,7 @@ import { describe, expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { viewOf } from '../../../src/client/keys/view.js';
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
-import { readRecord } from '../../../src/client/transactions/multi-key.js';
+import { readRecord } from '../../../src/client/transactions/reads.js';
 import type { ConsumedEvent, TransactionContext } from '../../../src/index.js';
 import { startClient } from '../apps/sim-client.js';
 import { appendCommits, startHeldClient, withThreeNodes, waitForLag } from './helpers.js';

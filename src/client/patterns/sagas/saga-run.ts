@@ -22,8 +22,7 @@ import { cloneJson, encodeJson } from '../../api/entry.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import type { Connection } from '../../connection/connection.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
-import { updateKeys } from '../../transactions/multi-key.js';
-import type { KeyValues } from '../../transactions/coalescing/draft.js';
+import { updateKeys, type KeyValues } from '../../transactions/callback/update-keys.js';
 import { isQueued } from '../../transactions/coalescing/key-queues.js';
 import { listQueueNames } from '../../transactions/inserts.js';
 import {
@@ -133,11 +132,8 @@ export class SagaRun<I, V> {
       { kind: 'put', value: this.#lease },
     ];
     const sent = readSendTime(this.saga.connection);
-    const { writtenVersion: version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
-      // `current` is the stored log. If there is one, nothing is written.
-      updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
-    );
-    if (version !== undefined) this.#createdAt = sent;
+    if (await this.#updateLogAndLease(([stored]) => (stored ? [] : writes), signal))
+      this.#createdAt = sent;
   }
 
   /**
@@ -209,15 +205,21 @@ export class SagaRun<I, V> {
    * Creates a missing lease if the run is unfinished. That happens only if someone has deleted the
    * lease manually.
    */
-  async #recreateLease(): Promise<boolean> {
-    // Returns one write for each of `keys`. Undefined leaves the log unchanged.
-    const computeWrites = ([log, lease]: KeyValues): (ItemWrite | undefined)[] =>
+  #recreateLease(): Promise<boolean> {
+    return this.#updateLogAndLease(([log, lease]) =>
       !lease && parseRunLog(log?.value)?.isOver === false
         ? [undefined, { kind: 'put', value: this.#lease }]
-        : [];
-    const keys = [this.#logKey, this.#leaseKey];
-    const { writtenVersion: version } = await runLinearizable(this.saga.view, {}, (retry) =>
-      updateKeys(retry, keys, computeWrites),
+        : [],
+    );
+  }
+
+  /** Commits the writes that `change` returns for the log and the lease. False if there are none. */
+  async #updateLogAndLease(
+    change: (current: KeyValues) => (ItemWrite | undefined)[],
+    signal?: AbortSignal,
+  ): Promise<boolean> {
+    const { version } = await runLinearizable(this.saga.view, { signal }, (retry) =>
+      updateKeys(retry, { keys: [this.#logKey, this.#leaseKey], change }),
     );
     return version !== undefined;
   }
@@ -399,12 +401,12 @@ export class SagaRun<I, V> {
     const names = listQueueNames(connection, allKeys.map(toLatin1), inserts);
     const commit = () =>
       runLinearizable(view, {}, (retry) =>
-        updateKeys(retry, allKeys, computeWrites, { inserts, guard }),
+        updateKeys(retry, { keys: allKeys, change: computeWrites, inserts, guard }),
       );
     for (let failures = 0; ; failures++) {
       try {
         const isContended = isQueued(connection, names);
-        const { writtenVersion: version } = await permit.commit(isContended, commit);
+        const { version } = await permit.commit(isContended, commit);
         return version ? (parseRunLog(value) as RunLog) : storedLog;
       } catch (error) {
         if (!isTransient(error)) throw error;

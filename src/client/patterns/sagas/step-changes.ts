@@ -14,7 +14,7 @@ import type { AddOptions, Queue } from '../../api/types/queues.js';
 import type { View } from '../../keys/view.js';
 import { LIFETIME_OPTIONS, encodePut } from '../../transactions/arguments.js';
 import { createInsert, type PatternInsert } from '../../transactions/inserts.js';
-import type { KeyValues } from '../../transactions/coalescing/draft.js';
+import type { KeyValues } from '../../transactions/callback/update-keys.js';
 import type { KvOf, Lifetime, StreamOf } from '../../api/types/transactions.js';
 import { applyUpdate, parseUpdateOptions } from '../../transactions/updates/apply-update.js';
 import type { UpdateResult } from '../../api/types/linearizable.js';

@@ -3,9 +3,9 @@
 // adds it to the counter. Unlike a compare-and-set, this needs no read and cannot conflict with
 // other clients.
 
-import type { AppliedVersions } from '../coalescing/draft.js';
 import type { CallGroup } from '../coalescing/call-group.js';
 import { ClientCounterAdd } from '../../requests/requests.js';
+import type { UpdateOutcome } from './draft.js';
 
 /** One `counter.add` call. It keeps the counter's existing expiry. */
 export interface Addition {
@@ -40,7 +40,7 @@ const HALF_MAX_SAFE_INTEGER = 2 ** 52;
  * does not hold a counter that can accept them.
  */
 export async function tryAddOnNode<T extends { readonly addition: Addition | undefined }>(
-  group: CallGroup<T, AppliedVersions>,
+  group: CallGroup<T, UpdateOutcome>,
   key: Uint8Array,
 ): Promise<boolean> {
   const { calls: queuedCalls, retry } = group;
@@ -69,8 +69,8 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
     addition.sum = runningSum;
   }
   for (const addition of additions.slice(length)) addition.lastKnownValue = added.sum;
-  // The caller takes its result from `addition.sum`, so no versions are reported.
-  for (const call of calls) call.done({ writtenVersion: undefined, versionsAfter: [] });
+  // The caller takes its result from `addition.sum`, so no version is reported.
+  for (const call of calls) call.done({ version: undefined, changed: true });
   return true;
 }
 

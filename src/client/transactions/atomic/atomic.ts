@@ -21,20 +21,15 @@ import type { View } from '../../keys/view.js';
 import { rejectIfFull } from '../../requests/admission.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import type { Connection } from '../../connection/connection.js';
-import { toVersionedValue, readRecord } from '../multi-key.js';
-import {
-  Draft,
-  type AppliedVersions,
-  type KeyValues,
-  type VersionedValue,
-  type QueuedUpdate,
-} from '../coalescing/draft.js';
+import { toVersionedValue, readRecord, type VersionedValue } from '../reads.js';
 import type { CallGroup, GroupStrategy } from '../coalescing/call-group.js';
 import { RetryContext } from '../coalescing/retry-context.js';
 import { enqueue } from '../coalescing/key-queues.js';
+import { runInTimeSlice } from '../coalescing/time-slice.js';
 import { enqueueAndRecover } from '../lost-response.js';
 import { applyUpdate, parseUpdateOptions } from '../updates/apply-update.js';
 import { tryAddOnNode, type Addition } from './addition.js';
+import { Draft, type QueuedUpdate, type UpdateOutcome } from './draft.js';
 import { groupCompareAndSet } from './group-compare-and-set.js';
 
 const ATOMIC_OPTIONS = listOptions<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]);
@@ -68,25 +63,18 @@ export async function updateAtomically<V>(
   if (rejection !== undefined) return rejection;
   let value: V | undefined;
   const updateOne = ([old]: (V | undefined)[]) => [checkSynchronous(update(old))];
-  const change = ([stored]: KeyValues): (ItemWrite | undefined)[] => {
+  const change = (stored: ValueWithExpiry | undefined): ItemWrite | undefined => {
     const applied = applyUpdate(connection, [{ codec, key, stored }], updateOne, options);
     value = applied.values[0];
-    return applied.writes;
+    return applied.writes[0];
   };
-  // The names of the queues in which the call waits. The key's queue is named after the key.
-  const names = [toLatin1(key)];
-  const task = { key, names, keepTtl: options.keepTtl, change, addition };
+  const task: KeyUpdate = { key, keepTtl: options.keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
   // An outcome query cannot report a counter's new value, so the outcome of an addition whose
   // response was lost is not queried.
   const submit = addition === undefined ? enqueueAndRecover : enqueue;
-  const { writtenVersion, versionsAfter } = await submit(
-    retry,
-    names,
-    COMPARE_AND_SET_STRATEGY,
-    task,
-  );
-  return { value, version: versionsAfter[0], changed: writtenVersion !== undefined };
+  const outcome = await submit(retry, [toLatin1(key)], COMPARE_AND_SET_STRATEGY, task);
+  return { value, version: outcome.version, changed: outcome.changed };
 }
 
 /**
@@ -96,23 +84,18 @@ export async function updateAtomically<V>(
  * After a conflict, `run` retries immediately, with the value in the response. The winning client
  * must read the key before its next update, so the retry gets ahead of it and no client starves.
  */
-const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
+const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, UpdateOutcome> = {
   // All updates of one key can share a write, so every queued call may join the group.
   createJoinPredicate: () => () => true,
   async run(group) {
     const { connection } = group.retry;
-    const { key, names } = group.first.task;
-    const name = names[0] as string;
+    const { key } = group.first.task;
     // If all calls are counter additions, a node adds their total without a compare-and-set.
     if (await tryAddOnNode(group, key)) return;
     let current = toVersionedValue(await readRecord(connection, key, group.retry.nextPlan()));
     while (group.unfinishedCallCount > 0) {
-      // The updates are application code, and must not block the event loop. `runInTimeSlice` waits
-      // for the next event loop turn if updates have run for too long in this one.
-      const { found, draft } = await Draft.runInTimeSlice(connection, () =>
-        buildDraft(group, current),
-      );
-      const write = draft.writeOf(name);
+      const draft = await runInTimeSlice(group, (untilMs) => buildDraft(group, current, untilMs));
+      const { found, write } = draft;
       // No update changed the value. The draft has already resolved or rejected the calls that it
       // ran.
       if (write === undefined) return;
@@ -141,22 +124,19 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
   },
 };
 
-/**
- * Applies the group's updates to `current`. Returns the draft, and as `found` the value that the
- * updates started from, whose version the compare-and-set must expect.
- */
+/** Applies the group's updates to `current`. */
 function buildDraft(
-  group: CallGroup<KeyUpdate, AppliedVersions>,
+  group: CallGroup<KeyUpdate, UpdateOutcome>,
   current: VersionedValue | undefined,
-) {
+  untilMs: number,
+): Draft<KeyUpdate> {
   // A value that has expired since it was read has no TTL to keep, so a call with `keepTtl` treats
   // it as absent. A call without `keepTtl` uses the value as it was read. The calls may thus need
   // different values, so only the first call runs.
   const isExpired = hasExpired(current, group.retry.connection);
   const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : current;
-  const name = group.first.task.names[0] as string;
-  return { found, draft: new Draft(group.retry.connection, calls, new Map([[name, found]])) };
+  return new Draft(calls, found, untilMs);
 }
 
 function hasExpired(current: ValueWithExpiry | undefined, connection: Connection): boolean {

@@ -14,23 +14,24 @@ import { RunningCallback } from '../../api/running-callback.js';
 import { linkToSignal, unlinkFromSignal } from '../../../core/signals.js';
 import { ValueEditor } from '../updates/value-editor.js';
 import type { PatternInsert } from '../inserts.js';
-import type { CallbackEffects, PendingCommit } from './pending-commit.js';
+import type { PendingCommit } from './pending-commit.js';
 import { PendingWrites } from './pending-writes.js';
+import type { Run } from './shared-commit.js';
 
 type StoredValue = ValueWithExpiry | undefined;
 type Callback<T> = (run: CallbackRun<T>, buffer: PendingWrites) => T | PromiseLike<T>;
 
 /** Starts the callback on construction, and tracks its reads, writes and result. */
-export class CallbackRun<T> implements CallbackEffects {
+export class CallbackRun<T> implements Run {
   readonly reads = new Map<string, StoredValue>();
   /** Empty unless the callback has returned. */
   writes: ReadonlyMap<string, ItemWrite> = new Map();
   /** The queue jobs and stream appends. The commit expands them into writes of keys. */
   readonly inserts: PatternInsert[] = [];
   /** The number of keys that `inserts` will use. */
-  insertKeyCount = 0;
+  extraKeyCount = 0;
   /** Set if an append expected the wrong length of its stream, so the callback must run again. */
-  hasWrongStreamLength = false;
+  mustRerun = false;
   /** Whether the callback has tried to use too many keys, even if it caught the error. */
   hasExceededKeyLimit = false;
   /** Resolves when the callback has ended, or when `failure` is set. Never rejects. */
@@ -76,6 +77,10 @@ export class CallbackRun<T> implements CallbackEffects {
     if (retry.signal !== undefined) linkToSignal(retry.signal, this);
     if (retry.mustStop()) this.#end(retry.buildError());
     else void this.#run(callback);
+  }
+
+  get running(): Promise<void> | undefined {
+    return this.hasEnded ? undefined : this.ended;
   }
 
   get hasWrites(): boolean {
@@ -128,7 +133,7 @@ export class CallbackRun<T> implements CallbackEffects {
   reserveKeys(names: readonly string[], insertKeyCount = 0): void {
     if (this.#outcome !== undefined || this.hasEnded) throw this.failure ?? this.#failUseAfterEnd();
     const count =
-      new Set([...this.#usedKeyNames, ...names]).size + this.insertKeyCount + insertKeyCount;
+      new Set([...this.#usedKeyNames, ...names]).size + this.extraKeyCount + insertKeyCount;
     if (count > MAX_TRANSACTION_KEYS) {
       this.hasExceededKeyLimit = true;
       const problem = `a transaction can use ${MAX_TRANSACTION_KEYS} keys, but this one needs at least ${count}`;
@@ -136,7 +141,7 @@ export class CallbackRun<T> implements CallbackEffects {
       throw new KvError('INVALID_ARGUMENT', `keys: ${problem}`, { advice });
     }
     for (const name of names) this.#usedKeyNames.add(name);
-    this.insertKeyCount += insertKeyCount;
+    this.extraKeyCount += insertKeyCount;
   }
 
   /** Returns the value that a key had before this run. Each key is read only once. */
@@ -180,7 +185,7 @@ export class CallbackRun<T> implements CallbackEffects {
       // validated.
       this.#outcome = { status: 'rejected', reason: editor.removeTrackers(reason) };
       this.inserts.length = 0;
-      this.insertKeyCount = 0;
+      this.extraKeyCount = 0;
       return this.#end();
     } finally {
       running.end();

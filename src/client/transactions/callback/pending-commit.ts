@@ -1,9 +1,10 @@
-// Several `kv.transaction(callback)` calls of one connection can share a single commit.
-// `PendingCommit` accumulates that commit: the versions that it must check, and the writes that it
-// applies. Keys are identified by *names*, which are their bytes as Latin-1 strings.
+// Several transactions of one connection can share a single commit. `PendingCommit` accumulates
+// that commit: the versions that it must check, and the writes that it applies. Keys are identified
+// by *names*, which are their bytes as Latin-1 strings.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import type { RecordFields } from '../../../core/records/record.js';
+import { versionBelow, type Version } from '../../../core/records/version.js';
 import {
   asPut,
   MAX_TRANSACTION_BYTES,
@@ -13,9 +14,27 @@ import {
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
 import type { RetryContext } from '../coalescing/retry-context.js';
+import type { CommitListener } from '../commit.js';
 import { expectVersion } from '../../requests/expect.js';
 import type { PatternInsert } from '../inserts.js';
-import { toVersionedValue, readRecord, readSnapshot, recordFingerprint } from '../multi-key.js';
+import { toVersionedValue, readRecord, readSnapshot, recordFingerprint } from '../reads.js';
+
+/** A check and write of a key that the callback does not read, such as a saga's lease. */
+export interface Guard {
+  readonly item: TransactionItem;
+  /** Reports the commit's request, so that a renewal of the lease can avoid conflicting with it. */
+  readonly onRequest: CommitListener;
+  /** Called if the check fails, before the callback runs again. */
+  readonly onFailed: () => void;
+}
+
+/** The versions that a transaction reports to its caller. */
+export interface ReportedVersions {
+  /** The lowest new version among the changed keys, or undefined if none changed. */
+  readonly version: Version | undefined;
+  /** The version in which it left each key that it read. Undefined if absent before and after. */
+  readonly versions: (Version | undefined)[];
+}
 
 /** What one run of a callback has read and written. */
 export interface CallbackEffects {
@@ -23,10 +42,15 @@ export interface CallbackEffects {
   readonly writes: ReadonlyMap<string, ItemWrite>;
   /** The queue jobs and stream appends. */
   readonly inserts: readonly PatternInsert[];
-  /** The number of keys that `inserts` will use. */
-  readonly insertKeyCount: number;
-  /** Whether an append expected the wrong length of its stream, so the callback must run again. */
-  readonly hasWrongStreamLength: boolean;
+  readonly guard?: Guard | undefined;
+  /** The number of keys that `inserts` and `guard` may use. */
+  readonly extraKeyCount: number;
+  /** Whether `writes` or `inserts` has an entry. */
+  readonly hasWrites: boolean;
+  /** Whether all the keys in `writes` must be reported with the same version. */
+  readonly needsOneVersion?: boolean | undefined;
+  /** Whether the callback must run again even if it would read the same values. */
+  mustRerun: boolean;
 }
 
 /**
@@ -35,6 +59,7 @@ export interface CallbackEffects {
  */
 export class PendingCommit {
   readonly inserts: PatternInsert[] = [];
+  readonly guards: Guard[] = [];
   /** The first record that was read for each key. */
   readonly #records = new Map<string, RecordFields | undefined>();
   /** The keys whose records came from `loadSnapshot`. */
@@ -42,10 +67,14 @@ export class PendingCommit {
   /** The keys for which the commit must check that the record in `#records` is still current. */
   readonly #namesToCheck = new Set<string>();
   readonly #writes = new Map<string, ItemWrite>();
-  #insertKeyCount = 0;
+  /** The *writers* are the runs with writes, numbered from 1. This has each key's last writer. */
+  readonly #lastWriters = new Map<string, number>();
+  #writerCount = 0;
+  #extraKeyCount = 0;
+  #needsOneVersion = false;
 
   get hasWrites(): boolean {
-    return this.#writes.size > 0 || this.inserts.length > 0;
+    return this.#writerCount > 0;
   }
 
   /** Returns a key's buffered or cached value, or else fetches it. */
@@ -54,7 +83,13 @@ export class PendingCommit {
       const record = await readRecord(retry.connection, toKeyBytes(name), retry.nextPlan());
       this.cacheRecord(name, record);
     }
-    return this.#valueOf(name);
+    return this.valueAt(name);
+  }
+
+  /** Returns the buffered or cached value of a key that has been read. */
+  valueAt(name: string): ValueWithExpiry | undefined {
+    const write = this.#writes.get(name);
+    return write === undefined ? toVersionedValue(this.#records.get(name)) : asPut(write);
   }
 
   /**
@@ -89,25 +124,30 @@ export class PendingCommit {
    * Whether a callback would read the same values if it ran now, in which case it need not run
    * again.
    */
-  matchesReads({ reads, hasWrongStreamLength }: CallbackEffects): boolean {
-    if (hasWrongStreamLength) return false;
+  matchesReads({ reads, mustRerun }: CallbackEffects): boolean {
+    if (mustRerun) return false;
     return [...reads].every(
-      ([name, readValue]) => this.#hasKey(name) && isSameValue(readValue, this.#valueOf(name)),
+      ([name, readValue]) => this.#hasKey(name) && isSameValue(readValue, this.valueAt(name)),
     );
   }
 
   /**
-   * Whether the commit stays within its size limits with these effects. Always true for an empty
+   * Whether these effects can join the commit, within its size limits. Always true for an empty
    * commit, so that an oversized transaction is not postponed forever.
    */
-  canFit({ reads, writes, insertKeyCount }: CallbackEffects): boolean {
+  canFit({ reads, writes, extraKeyCount, needsOneVersion }: CallbackEffects): boolean {
     if (!this.hasWrites && this.#namesToCheck.size === 0) return true;
     const allWrites = new Map([...this.#writes, ...writes]);
+    // If one run writes a and b, and a later one only a, the first reports two versions. So where
+    // that is forbidden, all writers must write the same keys.
+    const writesOtherKeys = allWrites.size > Math.min(writes.size, this.#writes.size);
+    if ((needsOneVersion || this.#needsOneVersion) && writes.size > 0 && writesOtherKeys)
+      return false;
     const names = new Set([...this.#namesToCheck, ...reads.keys(), ...allWrites.keys()]);
     let bytes = 0;
     for (const write of allWrites.values()) bytes += asPut(write)?.value.length ?? 0;
     return (
-      names.size + this.#insertKeyCount + insertKeyCount <= MAX_TRANSACTION_KEYS &&
+      names.size + this.#extraKeyCount + extraKeyCount <= MAX_TRANSACTION_KEYS &&
       bytes <= MAX_TRANSACTION_BYTES
     );
   }
@@ -124,26 +164,61 @@ export class PendingCommit {
   }
 
   /** Adds a run's effects. The caller must have checked {@link matchesReads}. */
-  add({ reads, writes, inserts, insertKeyCount }: CallbackEffects): void {
+  add(run: CallbackEffects): void {
+    const { reads, writes, inserts, guard } = run;
     // A read of an earlier callback's buffered write does not depend on the stored record, so it
     // needs no check.
     for (const name of reads.keys()) if (!this.#writes.has(name)) this.#namesToCheck.add(name);
-    for (const [name, write] of writes) this.#writes.set(name, write);
+    if (!run.hasWrites) return;
+    this.#writerCount++;
+    for (const [name, write] of writes) {
+      this.#writes.set(name, write);
+      this.#lastWriters.set(name, this.#writerCount);
+    }
     this.inserts.push(...inserts);
-    this.#insertKeyCount += insertKeyCount;
+    if (guard) this.guards.push(guard);
+    this.#extraKeyCount += run.extraKeyCount;
+    this.#needsOneVersion ||= run.needsOneVersion === true;
+  }
+
+  /**
+   * Call this before a run is added. The returned function takes the commit's version, and computes
+   * the run's versions. A write that a later run overwrites gets a lower version, which the key
+   * never has, for the reason given in atomic/draft.ts.
+   */
+  trackVersions({ reads, writes }: CallbackEffects): (committed?: Version) => ReportedVersions {
+    const ownNumber = this.#writerCount + 1;
+    const keys = Array.from(reads, ([name, value]) => ({
+      name,
+      hasVersion: writes.has(name) || value !== undefined,
+      writer: writes.has(name) ? ownNumber : this.#lastWriters.get(name),
+    }));
+    return (committed) => {
+      let version: Version | undefined;
+      const versions = keys.map(({ name, hasVersion, writer }) => {
+        if (!hasVersion) return undefined;
+        if (writer === undefined) return this.#storedVersion(name);
+        // One step down for each later writer, so that the versions are in call order.
+        const steps = writer === this.#lastWriters.get(name) ? 0 : this.#writerCount - writer;
+        const reported = versionBelow(committed as Version, steps);
+        if (writer === ownNumber && (version === undefined || steps > 0)) version = reported;
+        return reported;
+      });
+      return { version, versions };
+    };
   }
 
   /** Returns the check and write of each key, not including those of the inserts. */
   buildItems(): TransactionItem[] {
-    return Array.from(new Set([...this.#namesToCheck, ...this.#writes.keys()]), (name) => ({
+    const names = new Set([...this.#namesToCheck, ...this.#writes.keys()]);
+    const items = Array.from(names, (name) => ({
       key: toKeyBytes(name),
       // A key that was read must still have that version, or still be absent. A key that was only
       // written has no check.
-      expect: this.#namesToCheck.has(name)
-        ? expectVersion(toVersionedValue(this.#records.get(name))?.version)
-        : NO_BYTES,
+      expect: this.#namesToCheck.has(name) ? expectVersion(this.#storedVersion(name)) : NO_BYTES,
       write: this.#writes.get(name),
     }));
+    return [...items, ...this.guards.map(({ item }) => item)];
   }
 
   /**
@@ -165,9 +240,8 @@ export class PendingCommit {
     return this.#writes.has(name) || this.#records.has(name);
   }
 
-  #valueOf(name: string): ValueWithExpiry | undefined {
-    const write = this.#writes.get(name);
-    return write === undefined ? toVersionedValue(this.#records.get(name)) : asPut(write);
+  #storedVersion(name: string): Version | undefined {
+    return toVersionedValue(this.#records.get(name))?.version;
   }
 }
 

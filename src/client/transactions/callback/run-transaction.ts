@@ -8,10 +8,10 @@ import { perConnection } from '../../connection/connection.js';
 import { DEADLINE_OPTIONS } from '../../keys/single-key.js';
 import type { View } from '../../keys/view.js';
 import { rejectIfCommitsFull } from '../coalescing/call-group.js';
-import { enqueue, isQueued } from '../coalescing/key-queues.js';
+import { isQueued } from '../coalescing/key-queues.js';
 import { type RetryContext, runLinearizable } from '../coalescing/retry-context.js';
 import { listQueueNames } from '../inserts.js';
-import { buildNotWrittenError, findAppliedWrite } from '../lost-response.js';
+import { enqueueAndRecover, NotWrittenError } from '../lost-response.js';
 import { checkOptions } from '../../api/unknown-options.js';
 import type { TransactionCallback, TransactionOptions } from '../../api/types/transactions.js';
 import { CallbackRun } from './callback-run.js';
@@ -63,10 +63,9 @@ export async function runTransaction<V, T>(
     // The first run's reads can be reused, unless queued calls are about to change those keys.
     const canReuseReads = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
     const transaction = {
+      isUpdate: false,
       run,
-      queuedRun: run,
       cachedReads: canReuseReads ? cachedReads : undefined,
-      wrongStreamLengths: new Set<string>(),
       startRun,
     };
     for (;;) {
@@ -80,42 +79,26 @@ export async function runTransaction<V, T>(
  * Waits in the key queues, and tries to commit or validate the transaction's latest run. Returns
  * true if the transaction is done, and false if nothing was written and it must try again.
  */
-async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
+async function tryCommit(
+  retry: RetryContext,
+  transaction: QueuedTransaction<CallbackRun<unknown>>,
+): Promise<boolean> {
   transaction.queuedRun = transaction.run;
   const { reads, writes, inserts } = transaction.run;
   const names = listQueueNames(retry.connection, [...reads.keys(), ...writes.keys()], inserts);
-  const clusterIdentity = retry.connection.map.identity;
   try {
-    return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
+    return !(await enqueueAndRecover(retry, names, SHARED_COMMITS, transaction)).mustRequeue;
   } catch (error) {
-    if (!(error instanceof KvError)) throw error;
-    if (error.outcome === 'unknown')
-      return queryWhetherApplied(retry, transaction, error, clusterIdentity);
-    if (error.code !== 'TIMED_OUT') throw error;
+    if (error instanceof NotWrittenError) {
+      await retry.backOff();
+      if (retry.mustStop()) throw error;
+      return false;
+    }
+    if (!(error instanceof KvError) || error.code !== 'TIMED_OUT' || error.outcome === 'unknown')
+      throw error;
     // Name the cause of the timeout, if it is a slow callback or conflicts.
     if (transaction.run.isInCallback) throw transaction.run.buildTimeoutError();
     if (retry.conflicts === 0) throw error;
     throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
   }
-}
-
-/**
- * Queries the outcome of a commit whose response was lost. Returns true if the commit was applied.
- * Otherwise backs off, and returns false for a retry. Throws `error` if the cluster cannot tell.
- */
-async function queryWhetherApplied(
-  retry: RetryContext,
-  { expansion }: QueuedTransaction,
-  error: KvError,
-  clusterIdentity: string,
-): Promise<boolean> {
-  const write = await findAppliedWrite(retry, error, clusterIdentity);
-  if (write !== undefined) {
-    // The transaction's stream appends, if any, must still check that no trim overtook them.
-    await expansion?.confirm?.(write);
-    return true;
-  }
-  await retry.backOff();
-  if (!retry.mustStop()) return false;
-  throw buildNotWrittenError(error);
 }

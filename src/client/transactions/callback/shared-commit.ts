@@ -1,65 +1,87 @@
-// The commit phase of `kv.transaction(callback)`. After its callback's first run, a transaction
-// waits in its connection's queue for each key that it used. The transactions at the front of those
-// queues form a group, which shares one commit. The group reads the current values (`readKeys`),
-// reruns the callbacks that saw other values (`addCalls`), and sends all their writes (`commit`).
+// The commit phase of `kv.transaction(callback)` (run-transaction.ts) and of updates
+// (update-keys.ts). A transaction waits in its connection's queue for each key that it uses. The
+// transactions at the front of those queues form a group, which shares one commit. The group reads
+// the current values (`readKeys`), runs the callbacks that have not seen those values (`addCalls`),
+// and sends all their writes (`commit`).
 //
 // A call leaves the queues only through `call.done` or `call.fail`. Any call that this code leaves
 // unfinished is retried in the next group. Keys are identified by *names*, which are their bytes as
 // Latin-1 strings.
 
 import { toLatin1 } from '../../../core/bytes.js';
+import type { KvError } from '../../../core/errors.js';
+import type { Version } from '../../../core/records/version.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
 import { BlockedCalls } from '../coalescing/blocked-calls.js';
 import type { GroupStrategy, QueuedCall, CallGroup } from '../coalescing/call-group.js';
 import { suspend } from '../coalescing/key-queues.js';
+import { runInTimeSlice } from '../coalescing/time-slice.js';
 import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
 import { sendCoalescedCommit } from '../commit.js';
-import { expandInserts, type Expansion, type LengthConflict } from '../inserts.js';
-import type { CallbackRun } from './callback-run.js';
+import { expandInserts, type LengthConflict } from '../inserts.js';
+import type { RecoverableTask } from '../lost-response.js';
 import { getContention } from './contention.js';
-import { PendingCommit } from './pending-commit.js';
+import { PendingCommit, type CallbackEffects } from './pending-commit.js';
 
-/** A transaction whose callback has run at least once. */
-export interface QueuedTransaction<T = unknown> {
-  /** The latest run. */
-  run: CallbackRun<T>;
-  /** The run whose keys the transaction is queued for. */
-  queuedRun: CallbackRun<T>;
-  /** The records that the latest run read, for reuse. Undefined if they are probably outdated. */
-  cachedReads: PendingCommit | undefined;
-  /** The stream lengths that earlier runs wrongly expected, each with the name of its stream. */
-  readonly wrongStreamLengths: Set<string>;
-  /** The checks and writes that queue jobs and stream appends added to the latest commit. */
-  expansion?: Expansion;
-  /** Runs the callback again, reading from `source`. */
-  startRun(source: PendingCommit): CallbackRun<T>;
+/** One run of a callback. A synchronous one has only effects. */
+export interface Run extends CallbackEffects {
+  /** Resolves when the callback ends. Undefined once it has. */
+  readonly running?: Promise<void> | undefined;
+  /** Fails the transaction. An exception of the callback is no failure, but its result. */
+  readonly failure?: KvError | undefined;
+  readonly durationMs?: number;
 }
 
-/**
- * `done` if the latest run was committed or validated. `requeue` if a rerun has used a new key, so
- * the transaction must first join the queue of that key.
- */
-export type SharedCommitResult = 'done' | 'requeue';
+export interface QueuedTransaction<R extends Run = Run> extends RecoverableTask<CallResult> {
+  /** Whether the callback is synchronous, has fixed keys, and must see a consistent snapshot. */
+  readonly isUpdate: boolean;
+  /** The latest run. */
+  run: R;
+  /** The earlier run whose keys the transaction is queued for. An update has none. */
+  queuedRun?: R;
+  /** The records that the latest run read, for reuse. Undefined if they are probably outdated. */
+  cachedReads?: PendingCommit | undefined;
+  /** The stream lengths that earlier runs wrongly expected, each with the name of its stream. */
+  wrongStreamLengths?: Set<string>;
+  /** Runs the callback again, reading from `source`. */
+  startRun(source: PendingCommit): R;
+}
 
-type TransactionCall = QueuedCall<QueuedTransaction, SharedCommitResult>;
-type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
+interface CallResult {
+  /** The version of the commit, unless the latest run was validated without one. */
+  readonly version?: Version;
+  /** Set if nothing was written, because a rerun has used a key whose queue it must first join. */
+  readonly mustRequeue?: true;
+}
 
-export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult> = {
+type TransactionCall = QueuedCall<QueuedTransaction, CallResult>;
+type TransactionGroup = CallGroup<QueuedTransaction, CallResult>;
+
+export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, CallResult> = {
   isCommit: true,
-  onlyReads: ({ queuedRun }, name) => queuedRun.reads.has(name) && !queuedRun.writes.has(name),
+  onlyReads: ({ queuedRun }, name) =>
+    queuedRun !== undefined && queuedRun.reads.has(name) && !queuedRun.writes.has(name),
   // Returns the test of whether one more transaction may join the group. It keeps a running count
   // of the keys, which must stay within the limit for one commit.
   createJoinPredicate(first) {
     const reads = new Set<string>();
     let unsharedKeyCount = 0;
-    const fits = ({ run }: QueuedTransaction): boolean => {
+    let needsOneVersion = false;
+    const fits = ({ run, isUpdate }: QueuedTransaction): boolean => {
+      // A callback that reads beyond the snapshot can write inconsistent values, which an update
+      // must not see.
+      if (isUpdate !== first.isUpdate) return false;
+      // A transaction with other keys would most likely not pass `canFit`, so do not read them.
+      needsOneVersion ||= run.needsOneVersion === true;
+      if (needsOneVersion && [...run.reads.keys()].some((name) => !first.run.reads.has(name)))
+        return false;
       for (const name of run.reads.keys()) reads.add(name);
       // Count a write-only key once for each transaction, even if they name the same key. The name
       // of a write-only key is often computed from a read, as with a sequence number, and so will
       // differ after a rerun.
       for (const name of run.writes.keys()) if (!run.reads.has(name)) unsharedKeyCount++;
-      unsharedKeyCount += run.insertKeyCount;
+      unsharedKeyCount += run.extraKeyCount;
       return reads.size + unsharedKeyCount <= MAX_TRANSACTION_KEYS;
     };
     // The first transaction always joins, so the result is ignored.
@@ -68,51 +90,56 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult
   },
   async run(group) {
     const pending = await readKeys(group);
-    const calls = await addCalls(group, pending);
+    const add = (untilMs: number) => addCalls(group, pending, untilMs);
+    const { first, retry } = group;
+    const calls = await (first.task.isUpdate
+      ? runInTimeSlice(group, add)
+      : add(retry.connection.nowMs() + Math.min(CALLBACK_SLICE_MS, first.maxCallbackMs)));
     if (calls.length === 0) return;
     if (pending.hasWrites) return commit(group, pending, calls);
     // A read-only group needs no commit. Its results are valid if a second read finds no change.
-    if (await pending.validateReads(group.retry)) for (const call of calls) call.done('done');
+    if (await pending.validateReads(retry)) for (const call of calls) call.done({});
     else group.recordConflict();
   },
 };
 
 /** Reads, in parallel, the current values of all keys that the latest runs have read. */
 async function readKeys({ first, calls, retry }: TransactionGroup): Promise<PendingCommit> {
-  const { run, cachedReads } = first.task;
+  const { run, cachedReads, isUpdate } = first.task;
   // Use `cachedReads` at most once, because the records will be outdated on any later attempt.
   for (const { task } of calls) task.cachedReads = undefined;
   const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
   const pending = cachedReads ?? new PendingCommit();
   // Separate reads of busy keys might never pass validation. A snapshot needs no validation, so a
   // read-only call cannot starve.
-  const needsSnapshot = !cachedReads && !run.hasWrites && names.length <= MAX_TRANSACTION_KEYS;
-  if (needsSnapshot) await pending.loadSnapshot(retry, names);
+  const wantsSnapshot = isUpdate || (!cachedReads && !run.hasWrites);
+  if (wantsSnapshot && names.length <= MAX_TRANSACTION_KEYS)
+    await pending.loadSnapshot(retry, names);
   else await Promise.all(names.map((name) => pending.read(retry, name)));
   return pending;
 }
 
 /**
- * Adds calls to `pending` in order, rerunning outdated callbacks, until the commit is full or the
- * time allowed for callbacks is used up. A callback is outdated if it would now read other values.
- * The remaining calls stay in their queues, and a call whose callback is still running is
- * *suspended*: it keeps its place, but joins no group until the callback ends. It is then
- * `resumed`. Returns the calls that were added.
+ * Adds calls to `pending` in order, rerunning outdated callbacks, until the commit is full or
+ * `untilMs` has passed. A callback is outdated if it would now read other values. The remaining
+ * calls stay in their queues, and a call whose callback is still running is *suspended*: it keeps
+ * its place, but joins no group until the callback ends. It is then `resumed`. Returns the calls
+ * that were added.
  */
 async function addCalls(
   group: TransactionGroup,
   pending: PendingCommit,
+  untilMs: number,
 ): Promise<TransactionCall[]> {
   const { connection } = group.retry;
   const added: TransactionCall[] = [];
-  const untilMs = connection.nowMs() + Math.min(CALLBACK_SLICE_MS, group.first.maxCallbackMs);
   // The wait is bounded, so that a slow callback delays neither the calls that were added before it
   // nor other readers of its keys.
-  const waitForRun = ({ ended }: CallbackRun<unknown>): Promise<void> =>
+  const waitForRun = (running: Promise<void>): Promise<void> =>
     new Promise((resolve) => {
       const waitMs = added.length === 0 ? CALLBACK_SLICE_MS : untilMs - connection.nowMs();
       const cancel = connection.timers.after(Math.max(waitMs, 0), resolve);
-      void ended.then(cancel).then(resolve);
+      void running.then(cancel).then(resolve);
     });
   const { calls } = group;
   for (const call of calls) {
@@ -126,12 +153,12 @@ async function addCalls(
       // series of slow callbacks would leave other connections no chance to use the keys.
       if (added.at(-1)?.suspension === 'resumed') break;
       rerun(call, pending);
-      await waitForRun(task.run);
+      if (task.run.running) await waitForRun(task.run.running);
     }
     const { run } = task;
     if (run.failure) {
       call.fail(run.failure);
-    } else if (!run.hasEnded) {
+    } else if (run.running) {
       suspendReruns(calls.slice(calls.indexOf(call)), pending);
       break;
     } else if (!pending.canFit(run) || pending.changesExpectedStreamLength(run)) {
@@ -139,7 +166,7 @@ async function addCalls(
       break;
     } else if (!run.hasWrites && pending.isFromSnapshot(run)) {
       // The call only read from a consistent snapshot, so there is nothing to check or commit.
-      call.done('done');
+      call.done({});
     } else {
       pending.add(run);
       added.push(call);
@@ -163,9 +190,9 @@ function suspendReruns(calls: readonly TransactionCall[], pending: PendingCommit
   const earlier = new BlockedCalls([], []);
   for (const call of calls.filter(({ hasEnded }) => !hasEnded)) {
     const { run } = call.task;
-    const isOutdated = run.hasEnded && !run.failure && !pending.matchesReads(run);
+    const isOutdated = !run.running && !run.failure && !pending.matchesReads(run);
     if (isOutdated && !earlier.conflictsWith(call as QueuedCall)) rerun(call, pending);
-    if (!call.task.run.hasEnded) suspend(call as QueuedCall, finishRerun(call, pending));
+    if (call.task.run.running) suspend(call as QueuedCall, finishRerun(call, pending));
     earlier.add(call as QueuedCall);
   }
 }
@@ -176,9 +203,9 @@ function suspendReruns(calls: readonly TransactionCall[], pending: PendingCommit
  */
 async function finishRerun(call: TransactionCall, source: PendingCommit): Promise<void> {
   const { run } = call.task;
-  await run.ended;
+  await run.running;
   if (run.failure) call.fail(run.failure);
-  else if (!run.hasWrites && source.isFromSnapshot(run)) call.done('done');
+  else if (!run.hasWrites && source.isFromSnapshot(run)) call.done({});
   else if (!source.hasWrites) call.task.cachedReads = source.copyReads(run);
 }
 
@@ -194,36 +221,50 @@ async function commit(
   const { connection } = retry;
   // A rerun has only just ended. Code that its callback did not await may be about to misuse `tx`,
   // which must fail the transaction before anything is sent.
-  if (calls.some(({ task }) => task.run !== task.queuedRun)) await nextTurn(connection.timers);
+  if (calls.some(({ task }) => !task.isUpdate && task.run !== task.queuedRun))
+    await nextTurn(connection.timers);
   for (const call of calls) if (call.task.run.failure) call.fail(call.task.run.failure);
   const sentMs = connection.nowMs();
   const writers = calls.filter(({ task }) => task.run.hasWrites);
-  for (const { task } of writers) task.expansion = expansion;
-  const outcome = await sendCoalescedCommit(group, writers, pending.buildItems(), expansion);
+  const resultIfApplied: QueuedTransaction['resultIfApplied'] = async (write) => {
+    await expansion.confirm?.(write);
+    return { version: write.version };
+  };
+  for (const { task } of writers) task.resultIfApplied = resultIfApplied;
+  const { guards } = pending;
+  const items = pending.buildItems();
+  const outcome = await sendCoalescedCommit(group, writers, items, expansion, (...request) => {
+    for (const guard of guards) guard.onRequest(...request);
+  });
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
-  const attemptMs = connection.nowMs() - sentMs + group.first.task.run.durationMs;
+  const { isUpdate, run } = group.first.task;
+  const attemptMs = connection.nowMs() - sentMs + (run.durationMs ?? 0);
   const contention = getContention(connection);
   const names = [...new Set(calls.flatMap((call) => call.queueNames))];
   if (outcome.kind === 'committed') {
-    for (const call of calls) call.done('done');
+    for (const call of calls) call.done({ version: outcome.version });
     // If other connections compete for these keys, leave a gap for them before the next commit.
-    const pauseMs = contention.pauseAfterCommit(names, attemptMs);
+    const pauseMs = isUpdate ? 0 : contention.pauseAfterCommit(names, attemptMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }
   // Contention pauses are multiples of `attemptMs`. An aborted commit may have taken long because a
   // node failed, so use the ordinary backoff instead.
   if (outcome.kind === 'aborted') return group.backOff();
+  guards.find(({ item }) => item === outcome.item)?.onFailed();
+  // Contention pauses are fairer, but would cost updates more reads and commits.
+  if (isUpdate) return group.backOff();
   group.recordConflict();
   await group.pause(contention.pauseAfterConflict(names, attemptMs));
 
   // A rerun may have read a new key, whose queue the call is not in. Other calls of this connection
   // could then change that key before every commit. So if the check of a new key failed, the calls
   // that read that key must queue again.
-  if (outcome.kind !== 'check-failed' || !outcome.item) return;
+  if (!outcome.item) return;
   const failedKey = toLatin1(outcome.item.key);
   if (names.includes(failedKey)) return;
-  for (const call of calls) if (call.task.run.reads.has(failedKey)) call.done('requeue');
+  for (const call of calls)
+    if (call.task.run.reads.has(failedKey)) call.done({ mustRequeue: true });
 }
 
 /**
@@ -236,10 +277,10 @@ function onWrongStreamLength(
   { insert, error }: LengthConflict,
 ): void {
   const call = calls.find(({ task }) => task.run.inserts.includes(insert)) as TransactionCall;
-  const { run, wrongStreamLengths } = call.task;
+  const wrongStreamLengths = (call.task.wrongStreamLengths ??= new Set());
   const expectation = `${insert.conflictsOn} ${insert.expected}`;
   if (wrongStreamLengths.has(expectation)) return call.fail(error);
   wrongStreamLengths.add(expectation);
-  run.hasWrongStreamLength = true;
+  call.task.run.mustRerun = true;
   call.retry.conflicts++;
 }
