@@ -32,7 +32,9 @@ export function connect(
   options?: string | readonly string[] | (ConnectOptions & { codec?: undefined }),
 ): Promise<Kv<string>>;
 export function connect(options: ConnectOptions<unknown> & { codec: JsonCodec }): Promise<JsonKv>;
-export function connect<V>(options: ConnectOptions<V> & { codec: Codec<V> }): Promise<Kv<V>>;
+export function connect<V, In = never>(
+  options: ConnectOptions<V> & { codec: Codec<V, In> },
+): Promise<Kv<V, In>>;
 export async function connect<V>(
   options: string | readonly string[] | ConnectOptions<V> = {},
   ...extra: unknown[]
@@ -54,7 +56,9 @@ export function createClient(
   options?: string | readonly string[] | (ClientOptions & { codec?: undefined }),
 ): Kv<string>;
 export function createClient(options: ClientOptions<unknown> & { codec: JsonCodec }): JsonKv;
-export function createClient<V>(options: ClientOptions<V> & { codec: Codec<V> }): Kv<V>;
+export function createClient<V, In = never>(
+  options: ClientOptions<V> & { codec: Codec<V, In> },
+): Kv<V, In>;
 export function createClient<V>(
   options: string | readonly string[] | ClientOptions<V> = {},
   ...extra: unknown[]

@@ -1,9 +1,9 @@
 // Every kind of write through a schema stores the schema's output, or fails.
 
 import * as v from 'valibot';
-import { describe, expect, test } from 'vitest';
+import { describe, expect, expectTypeOf, test } from 'vitest';
 import { z } from 'zod';
-import { json, type Kv, type StandardSchema } from '../../../src/index.js';
+import { json, type Codec, type Kv, type StandardSchema } from '../../../src/index.js';
 import { all, INVALID, sharedStore } from '../../support/shared-store.js';
 import type { Loose } from './shapes.js';
 
@@ -15,6 +15,8 @@ const newNamespace = (): Kv<string> => shared.kv.namespace(`${namespaces++}/`);
 
 const User = z.object({ email: z.string().trim(), theme: z.string().default('dark') });
 const Item = z.object({ price: z.number().transform((cents) => cents / 100) });
+
+const getFrom = <T>(kv: Kv<T>): Promise<T | undefined> => kv.get('put');
 
 async function inSaga(kv: Kv<Loose>, write: (tx: Loose) => void): Promise<void> {
   const steps = [{ name: 'step', run: ({ tx }: Loose) => write(tx) }];
@@ -98,4 +100,42 @@ test('what was stored without the schema reads as its output, also a job or an e
     await new Promise((resolve) => kv.queue('q', { schema: Item }).work(resolve)),
   ];
   expect(read).toEqual([{ price: 1.5 }, { price: 1.5 }, { price: 1.5 }]);
+});
+
+test('the types let writes leave out a field with a default, which reads always have', async () => {
+  const kv = newNamespace();
+  const users = kv.withCodec(json(User)).namespace('user/').with({});
+  const queue = kv.queue('q', { schema: User });
+  const stream = kv.stream('e', { schema: v.object({ n: v.optional(v.number(), 1) }) });
+  const user = { email: 'a@x' };
+  await users.put('put', user);
+  await users.putMany([['putMany', user]]);
+  await users.batch([{ type: 'put', key: 'batch', value: user }]);
+  await users.cas('cas', { expect: 'absent' }, user);
+  await users.session().put('session', user);
+  await users.atomic(['several'], () => [user]);
+  await users.transaction().put('conditional', user).add(queue, user).append(stream, [{}]).commit();
+  await users.transaction((tx) => tx.put('callback', user));
+  await kv.transaction((tx) => tx.in(users).put('in', user));
+  await users.saga('s', [{ name: 'a', run: ({ tx }) => tx.update('x', () => user) }]).run('r', 0);
+  await queue.add(user);
+  await stream.append([{}]);
+  const { value } = await users.atomic('atomic', (old) => old ?? user);
+  expect(value).toEqual({ email: 'a@x', theme: 'dark' });
+  expectTypeOf(value!.theme).toBeString();
+  expectTypeOf(await getFrom(users)).toEqualTypeOf<z.output<typeof User> | undefined>();
+  expectTypeOf(users).toExtend<Kv<z.output<typeof User>>>();
+  expectTypeOf(json<z.output<typeof User>>(User)).toEqualTypeOf<Codec<z.output<typeof User>>>();
+
+  const refused = [
+    // @ts-expect-error
+    () => users.put('k', {}),
+    // @ts-expect-error
+    () => kv.transaction((tx) => tx.in(users).put('k', {})),
+    // @ts-expect-error
+    () => kv.transaction((tx) => tx.add(queue, {})),
+    // @ts-expect-error
+    () => kv.transaction((tx) => tx.append(stream, [{ n: '1' }])),
+  ];
+  for (const write of refused) await expect(write()).rejects.toThrow('does not match the schema');
 });

@@ -10,15 +10,15 @@ import { checkLossless } from './lossy-json.js';
 /**
  * Serializes and deserializes values. If either method throws a KvError, its code and message are
  * preserved. Any other error is wrapped in a KvError as its `cause`. The SDK adds the key to errors
- * from `decode`.
+ * from `decode`. `In` is a type that writes accept besides `V`, such as a schema's input.
  */
-export interface Codec<V> {
+export interface Codec<V, In = never> {
   readonly name: string;
   /**
    * Serializes a value. The result may share memory with the value, because the SDK copies it
    * before the write call returns.
    */
-  encode(value: V): Uint8Array;
+  encode(value: V | In): Uint8Array;
   /**
    * Deserializes a value. `bytes` is valid only during this call, so copy any part that you keep.
    */

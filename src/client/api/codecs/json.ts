@@ -17,9 +17,10 @@ import { findLoss, formatPath, type JsonPath } from './lossy-json.js';
  * The subset of Standard Schema (https://standardschema.dev) that the SDK uses. Libraries such as
  * zod, valibot and arktype implement it.
  */
-export interface StandardSchema<Output> {
+export interface StandardSchema<Output, Input = unknown> {
   readonly '~standard': {
     readonly version: 1;
+    readonly types?: { readonly input: Input } | undefined;
     readonly validate: (value: unknown) => SchemaResult<Output> | Promise<SchemaResult<Output>>;
   };
 }
@@ -47,7 +48,9 @@ const ONE_WAY_ADVICE =
  * a schema, reads return the schema's output, and writes store it: defaults are filled in, and
  * unknown fields are dropped. A write fails if the schema would reject or change its own output.
  */
-export function json<V>(schema: StandardSchema<V>): Codec<V>;
+export function json<V, In = unknown>(
+  schema: StandardSchema<V, In>,
+): Codec<V, unknown extends In ? never : In>;
 export function json<V>(schema?: StandardSchema<V>): Codec<AsJson<V>>;
 export function json<V>(schema?: StandardSchema<V>, extra?: unknown): Codec<V> {
   checkNoExtra('json', extra);

@@ -53,12 +53,15 @@ import type { AsJson } from '../codecs/as-json.js';
 /**
  * A client for the replicated key-value store.
  *
+ * Reads return `V`. Writes also accept `In`, the input type of the codec's schema, in which fields
+ * with a default are optional.
+ *
  * Failures are reported as KvError. Invalid arguments are rejected before anything is sent.
  *
  * Automatic retries are idempotent. The client assigns each write one version and sends the same
  * data on every attempt, so the write is applied only once even if a response is lost.
  */
-export interface Kv<V> extends Patterns<V>, AsyncDisposable {
+export interface Kv<V, In = never> extends Patterns<V, In>, AsyncDisposable {
   /**
    * Returns the value of a key, or undefined if it does not exist or has expired. The read sees
    * earlier puts and deletes of the key on this connection, even if they were not awaited.
@@ -77,14 +80,14 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * the cluster is configured otherwise.
    * @throws CLOCK_DRIFT or REFUSED if the `version` option is too old.
    */
-  put(key: Key, value: V, options?: PutOptions): Promise<Written>;
+  put(key: Key, value: V | In, options?: PutOptions): Promise<Written>;
   /**
    * Writes several keys, but not atomically. On the first error, it stops starting new puts and
    * rejects. If other puts may have taken effect, the error's `outcome` is `unknown`. Use
    * {@link Kv.batch} for per-key results.
    */
   putMany(
-    entries: Iterable<readonly [Key, V]>,
+    entries: Iterable<readonly [Key, V | In]>,
     options?: Omit<PutOptions, 'version'>,
   ): Promise<Written[]>;
   /** Deletes a key. Succeeds even if the key does not exist. */
@@ -98,7 +101,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * @throws REFUSED, with the outcome `unknown`, if a retry arrives after a hot key has dropped the
    * request from its history.
    */
-  cas(key: Key, options: CasOptions<V>, next: V | typeof DELETE): Promise<CasResult<V>>;
+  cas(key: Key, options: CasOptions<V>, next: V | In | typeof DELETE): Promise<CasResult<V>>;
   /**
    * Runs `callback` as a strictly serializable transaction, and returns its result. The writes that
    * it makes through `tx` commit atomically, and at most once. If it throws, nothing is written.
@@ -113,9 +116,9 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * @throws TIMED_OUT if conflicts persist until the timeout, or OVERLOADED if too many calls are
    * queued for a key.
    */
-  transaction<T>(callback: TransactionCallback<V, T>, options?: TransactionOptions): Promise<T>;
+  transaction<T>(callback: TransactionCallback<V, T, In>, options?: TransactionOptions): Promise<T>;
   /** Creates a conditional transaction, which applies its changes once if its checks pass. */
-  transaction(): Transaction<V>;
+  transaction(): Transaction<V, V, In>;
   /**
    * Calls `work` as if no callback of a transaction or an update were running, and returns its
    * result. `work` and whatever it starts may then write. Those writes do not commit with the
@@ -127,7 +130,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
   /** Defines a saga. Its runs are stored under `saga/NAME/`, with their inputs as JSON. */
   saga<I>(
     name: string,
-    steps: readonly SagaStep<AsJson<I>, V>[],
+    steps: readonly SagaStep<AsJson<I>, V, In>[],
     options?: SagaOptions,
   ): Saga<AsJson<I>>;
   /**
@@ -138,7 +141,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    */
   atomic(
     keys: readonly Key[],
-    update: (current: (V | undefined)[]) => readonly UpdateResult<V>[],
+    update: (current: (V | undefined)[]) => readonly UpdateResult<V | In>[],
     options?: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<V>>;
   /**
@@ -172,7 +175,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    */
   atomic(
     key: Key,
-    update: (current: V | undefined) => UpdateResult<V>,
+    update: (current: V | undefined) => UpdateResult<V | In>,
     options?: AtomicOptions,
   ): Promise<Updated<V>>;
   /**
@@ -219,7 +222,7 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * earlier writes, and the last write wins.
    */
   batch(
-    operations: readonly BatchOperation<V>[],
+    operations: readonly BatchOperation<V | In>[],
     options?: BatchOptions,
   ): Promise<BatchResult<V>[]>;
   /**
@@ -263,14 +266,14 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * Returns a view that adds `prefix` to the keys you pass and removes it from the keys it returns.
    * The view shares this connection.
    */
-  namespace(prefix: string): Kv<V>;
+  namespace(prefix: string): Kv<V, In>;
   /** Returns a view that encodes and decodes values with `codec`. It shares this connection. */
   withCodec(codec: JsonCodec): JsonKv;
-  withCodec<T>(codec: Codec<T>): Kv<T>;
+  withCodec<T, I = never>(codec: Codec<T, I>): Kv<T, I>;
   /**
    * Returns a view that overrides the given defaults and keeps the rest. It shares this connection.
    */
-  with(defaults: KvDefaults): Kv<V>;
+  with(defaults: KvDefaults): Kv<V, In>;
   /**
    * Returns this connection's current knowledge of the cluster, without sending a request. A
    * connected node may be unable to serve, so use `ping` for health checks.

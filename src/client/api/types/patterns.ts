@@ -21,7 +21,7 @@ import type { AsJson } from '../codecs/as-json.js';
  * The methods of a Kv that are built on its other methods. A `name` is any text without `#`. Jobs,
  * events and the values of a map are JSON, whatever the codec of the Kv.
  */
-export interface Patterns<V> {
+export interface Patterns<V, In = never> {
   /**
    * Resets a key's time to live to `ttlMs` and gives it a new version. Returns false if the key
    * does not exist. The operation is LINEARIZABLE, so it cannot undo a concurrent delete or update.
@@ -43,22 +43,22 @@ export interface Patterns<V> {
    */
   deletePrefix(prefix: Key, options?: PrefixOptions): Promise<number>;
   /** Starts a read-your-writes session, or resumes one from its token. */
-  session(options?: string | SessionOptions): KvSession<V>;
+  session(options?: string | SessionOptions): KvSession<V, In>;
   /** Returns the job queue stored under `queue/NAME/`. */
-  queue<T = unknown>(
+  queue<T = unknown, I = unknown>(
     name: string,
-    options: { readonly schema: StandardSchema<T> },
-  ): Queue<T, AsJson<T>>;
+    options: { readonly schema: StandardSchema<T, I> },
+  ): Queue<T, AsJson<T>, unknown extends I ? never : I>;
   queue<T = unknown>(name: string, options: SchemaOptions<T> | undefined): Queue<AsJson<T>>;
   queue<T = unknown>(name: string): Queue<AsJson<T>>;
   /**
    * Returns the event stream stored under `stream/NAME/`, with event type `E` and snapshot type
    * `S`.
    */
-  stream<E = unknown, S = unknown>(
+  stream<E = unknown, S = unknown, I = unknown>(
     name: string,
-    options: { readonly schema: StandardSchema<E> },
-  ): Stream<E, AsJson<S>, V>;
+    options: { readonly schema: StandardSchema<E, I> },
+  ): Stream<E, AsJson<S>, V, unknown extends I ? never : I>;
   stream<E = unknown, S = unknown>(
     name: string,
     options: SchemaOptions<E> | undefined,
@@ -151,9 +151,9 @@ export interface SessionReadOptions
  * replica is recent enough. If that error is not `retryable`, a write that the session has seen is
  * lost, as after a restore: start a new session. Writes use the Kv's defaults.
  */
-export interface KvSession<V> {
+export interface KvSession<V, In = never> {
   /** Like {@link Kv.put}. Later reads in this session see this value or a newer one. */
-  put(key: Key, value: V, options?: PutOptions): Promise<Written>;
+  put(key: Key, value: V | In, options?: PutOptions): Promise<Written>;
   /** Like {@link Kv.delete}. Later reads in this session see the deletion or a newer value. */
   delete(key: Key, options?: WriteOptions): Promise<Written>;
   /** Like {@link Kv.get}. Rejects with STALE if no reachable replica is recent enough. */

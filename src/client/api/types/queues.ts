@@ -3,20 +3,20 @@
 /**
  * A job queue with at-least-once delivery. Jobs start roughly in order of their due time, and stay
  * in the queue until a handler succeeds or they become dead letters. `Stored` is the type of a
- * job's data before the schema has converted it.
+ * job's data before the schema has converted it, and `In` is the schema's input type.
  */
-export interface Queue<T, Stored = T> {
+export interface Queue<T, Stored = T, In = never> {
   /**
    * Adds a job, and returns its ID once a majority of replicas has stored it on disk.
    * @throws NOT_SUPPORTED if you pass an `id` before the cluster upgrade is finalized.
    */
-  add(data: T, options?: AddOptions): Promise<string>;
+  add(data: T | In, options?: AddOptions): Promise<string>;
   /** Like `add`, but also reports whether the job was added or its `id` was already in use. */
   tryAdd(
-    data: T,
+    data: T | In,
     options: AddOptions & { readonly keepIdMs: number },
   ): Promise<AddResult<JobState | 'done'>>;
-  tryAdd(data: T, options: AddOptions): Promise<AddResult>;
+  tryAdd(data: T | In, options: AddOptions): Promise<AddResult>;
   /** Starts a worker. A job succeeds if `handler` returns before `job.signal` is aborted. */
   work(handler: JobHandler<T>, options?: WorkOptions): QueueWorker;
   /** Counts jobs by state. This reads the whole queue, and is not a consistent snapshot. */

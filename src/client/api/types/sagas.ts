@@ -17,23 +17,23 @@ recognizeInAllCopies(SagaAbort, 'SagaAbort');
  * Collects a step's changes to up to 30 keys. They are committed exactly once, after the step
  * returns.
  */
-export interface SagaChanges<V> extends TransactionWrites<V> {
+export interface SagaChanges<V, In = never> extends TransactionWrites<V, In> {
   /**
    * Returns a view of these changes that uses the namespace and codec of another Kv on the same
    * connection.
    */
-  in<T>(kv: KvOf<T>): SagaChanges<T>;
+  in<T, I = never>(kv: KvOf<T, I>): SagaChanges<T, I>;
   /**
    * Updates a key like `kv.atomic`. `update` may run several times. If it throws, the step fails.
    */
   update(
     key: Key,
-    update: (current: V | undefined) => UpdateResult<V>,
+    update: (current: V | undefined) => UpdateResult<V | In>,
     options?: Lifetime & Pick<AtomicOptions, 'keepTtl'>,
   ): void;
 }
 
-export interface SagaContext<I, V> {
+export interface SagaContext<I, V, In = never> {
   readonly input: I;
   /**
    * An idempotency key that consists of the namespace and `SAGA/RUN/STEP`. It is the same for every
@@ -44,7 +44,7 @@ export interface SagaContext<I, V> {
   readonly runId: string;
   /** True when undoing the step that failed. That step's `tx` changes were never applied. */
   readonly failed: boolean;
-  readonly tx: SagaChanges<V>;
+  readonly tx: SagaChanges<V, In>;
   /**
    * The return values of the completed steps, by step name. Reading one that could not be stored
    * throws INVALID_ARGUMENT.
@@ -57,12 +57,12 @@ export interface SagaContext<I, V> {
   readonly signal: AbortSignal;
 }
 
-export interface SagaStep<I, V> {
+export interface SagaStep<I, V, In = never> {
   readonly name: string;
   /** Performs the step, at least once. The return value is stored as JSON, up to 32 KiB. */
-  run(context: SagaContext<I, V>): unknown;
+  run(context: SagaContext<I, V, In>): unknown;
   /** Compensates for the step after a later step fails permanently. Retried until it succeeds. */
-  undo?(context: SagaContext<I, V>): unknown;
+  undo?(context: SagaContext<I, V, In>): unknown;
   /**
    * Also runs `undo` when this step itself fails permanently. Set this for steps that call external
    * systems, where a request that timed out may still have succeeded. Default: false.

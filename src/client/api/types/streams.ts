@@ -7,14 +7,14 @@ import type { TransactionContext } from './transactions.js';
 
 /**
  * An append-only log of events, numbered consecutively from 0. `S` is the type of its snapshot's
- * state, and `V` is the value type of its Kv.
+ * state, `V` is the value type of its Kv, and `In` is the input type of its schema.
  */
-export interface Stream<E, S = unknown, V = unknown> {
+export interface Stream<E, S = unknown, V = unknown, In = never> {
   /**
    * Appends events atomically. Their combined size must fit in one value.
    * @throws {@link StreamTrimmedError} if you pass an `id`, and the position `expected` is trimmed.
    */
-  append(events: readonly E[], options?: AppendOptions): Promise<Appended>;
+  append(events: readonly (E | In)[], options?: AppendOptions): Promise<Appended>;
   /** Returns the position of the next event. Trimmed events still count. */
   length(): Promise<number>;
   /**
@@ -40,7 +40,7 @@ export interface Stream<E, S = unknown, V = unknown> {
    * Watchers and consumers that have passed the event do not get it again.
    * @throws {@link StreamTrimmedError} if the position is trimmed.
    */
-  redact(position: number, replacement: E, options?: RedactOptions<S>): Promise<void>;
+  redact(position: number, replacement: E | In, options?: RedactOptions<S>): Promise<void>;
   /**
    * Deletes the stream with its snapshot and its consumers' positions. The name can then be used
    * again, from position 0. Consumers may keep running. If the call fails, the stream may be

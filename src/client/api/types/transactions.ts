@@ -9,16 +9,20 @@ import type { AddOptions, Queue } from './queues.js';
 /** Options for transactions and snapshots. `timeoutMs` is the total time for all attempts. */
 export type TransactionOptions = Pick<PutOptions, 'timeoutMs' | 'signal'>;
 
-/** Any Kv whose values have type `V`. */
-export interface KvOf<V> {
+/** Any Kv whose values have type `V`, and whose writes accept `In`. */
+export interface KvOf<V, In = never> {
   /** See {@link Kv.getEntry}. */
   getEntry(key: Key): Promise<Entry<V> | undefined>;
+  /** See {@link Kv.put}. */
+  put?(key: Key, value: In): unknown;
 }
 
-/** Any stream whose events have type `E`. */
-export interface StreamOf<E> {
+/** Any stream whose events have type `E`, and whose appends accept `In`. */
+export interface StreamOf<E, In = never> {
   /** See {@link Stream.read}. */
   read(): AsyncIterable<{ readonly event: E }>;
+  /** See {@link Stream.append}. */
+  append?(events: readonly In[]): unknown;
 }
 
 export interface TransactionAppendOptions {
@@ -51,26 +55,26 @@ export type Lifetime = Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>;
  * The writes that a transaction's callback and a saga's step can make. They take effect together,
  * after the function returns.
  */
-export interface TransactionWrites<V> {
+export interface TransactionWrites<V, In = never> {
   /** Returns a view that uses the namespace and codec of another Kv on the same connection. */
-  in<T>(kv: KvOf<T>): TransactionWrites<T>;
+  in<T, I = never>(kv: KvOf<T, I>): TransactionWrites<T, I>;
   /** Stores a value at the commit. */
-  put(key: Key, value: V, options?: Lifetime): void;
+  put(key: Key, value: V | In, options?: Lifetime): void;
   /** Deletes a key at the commit. */
   delete(key: Key): void;
   /** Adds a job at the commit. Counts as one key, or two if the job has an `id`. */
-  add<T>(queue: Queue<T, unknown>, data: T, options?: AddOptions): void;
+  add<T, I = never>(queue: Queue<T, unknown, I>, data: T | I, options?: AddOptions): void;
   /** Appends events to a stream at the commit. Counts as one key. */
-  append<E>(stream: StreamOf<E>, events: readonly E[]): void;
+  append<E, I = never>(stream: StreamOf<E, I>, events: readonly (E | I)[]): void;
 }
 
 /**
  * The `tx` that {@link Kv.transaction} passes to its callback. It can read and write up to 32 keys,
  * with up to 1 MiB of new values, and throws if it is used after the callback has ended.
  */
-export interface TransactionContext<V> extends TransactionWrites<V> {
+export interface TransactionContext<V, In = never> extends TransactionWrites<V, In> {
   /** Returns a view that uses the namespace and codec of another Kv on the same connection. */
-  in<T>(kv: KvOf<T>): TransactionContext<T>;
+  in<T, I = never>(kv: KvOf<T, I>): TransactionContext<T, I>;
   /**
    * Returns the value of a key, or undefined if it does not exist. It reflects earlier writes of
    * this transaction. If the read fails, the transaction fails, even if you catch the error.
@@ -82,13 +86,17 @@ export interface TransactionContext<V> extends TransactionWrites<V> {
    * Stores a value at the commit. Of several puts to one key, the last wins. If you have read the
    * key, the put keeps what its schema omits or converts, or throws, as {@link Kv.atomic} does.
    */
-  put(key: Key, value: V, options?: TransactionPutOptions): void;
+  put(key: Key, value: V | In, options?: TransactionPutOptions): void;
   /**
    * Appends events to a stream at the commit. Counts as one key. If the stream does not have the
    * `expected` length, the callback runs again. If it then expects the same length, the transaction
    * fails with {@link StreamConflictError}.
    */
-  append<E>(stream: StreamOf<E>, events: readonly E[], options?: TransactionAppendOptions): void;
+  append<E, I = never>(
+    stream: StreamOf<E, I>,
+    events: readonly (E | I)[],
+    options?: TransactionAppendOptions,
+  ): void;
 }
 
 /** Without any of these options, a put removes the expiry, even if the value is unchanged. */
@@ -101,18 +109,20 @@ export interface TransactionPutOptions extends Lifetime {
 }
 
 /** The body of a transaction. It may run several times, so it must have no effects outside `tx`. */
-export type TransactionCallback<V, T> = (tx: TransactionContext<V>) => T | PromiseLike<T>;
+export type TransactionCallback<V, T, In = never> = (
+  tx: TransactionContext<V, In>,
+) => T | PromiseLike<T>;
 
 /**
  * Collects checks and changes for up to 32 keys, with up to 1 MiB of new values. Nothing is sent
  * until `commit`, but invalid arguments throw immediately. If you change a key twice, the last
  * change wins.
  */
-export interface Transaction<V, Found = V> {
+export interface Transaction<V, Found = V, In = never> {
   /**
    * Continues this transaction with the namespace and codec of another Kv on the same connection.
    */
-  in<T>(kv: KvOf<T>): Transaction<T, Found | T>;
+  in<T, I = never>(kv: KvOf<T, I>): Transaction<T, Found | T, I>;
   /**
    * Requires that the entry's key still has the same version. Throws if the entry was read from a
    * different namespace.
@@ -124,13 +134,17 @@ export interface Transaction<V, Found = V> {
    */
   check(key: Key, expected: Version | Expect<V> | Entry<unknown> | undefined): this;
   /** Stores a value when the transaction commits. */
-  put(key: Key, value: V, options?: Lifetime): this;
+  put(key: Key, value: V | In, options?: Lifetime): this;
   /** Deletes a key when the transaction commits. */
   delete(key: Key): this;
   /** Adds a job when the transaction commits. Counts as one key, or two if the job has an `id`. */
-  add<T>(queue: Queue<T, unknown>, data: T, options?: AddOptions): this;
+  add<T, I = never>(queue: Queue<T, unknown, I>, data: T | I, options?: AddOptions): this;
   /** Appends events when the transaction commits. `expected` acts as a check. Counts as one key. */
-  append<E>(stream: StreamOf<E>, events: readonly E[], options?: TransactionAppendOptions): this;
+  append<E, I = never>(
+    stream: StreamOf<E, I>,
+    events: readonly (E | I)[],
+    options?: TransactionAppendOptions,
+  ): this;
   /**
    * Applies all changes atomically if every check passes, and otherwise applies none.
    *
