@@ -89,6 +89,19 @@ test.each<[StandardSchema<unknown>, string]>([
   });
 });
 
+test('a conversion works in a codec that converts both ways, or outside the schema', async () => {
+  const kv = newNamespace();
+  const stored = json(z.object({ price: z.number() }));
+  const inDollars = kv.withCodec<{ price: number }>({
+    name: 'dollars',
+    encode: ({ price }) => stored.encode({ price: price * 100 }),
+    decode: (bytes) => Item.parse(stored.decode(bytes)),
+  });
+  await inDollars.put('a', { price: 2.5 });
+  await kv.withCodec(stored).put('b', { price: 2.5 * 100 });
+  expect(await inDollars.getMany(['a', 'b'])).toEqual([{ price: 2.5 }, { price: 2.5 }]);
+});
+
 test('what was stored without the schema reads as its output, also a job or an event', async () => {
   const kv = newNamespace();
   await kv.put('k', '{"price":150,"gift":true}');

@@ -38,6 +38,7 @@ interface SchemaIssue {
 const MAX_LISTED_ISSUES = 3;
 const SCHEMA_ADVICE =
   'Correct the value or the schema. A schema gets the value as JSON, in which a Date is text: use z.coerce.date() in zod, or v.toDate() in valibot.';
+const CONVERTED = 'is converted by the schema to something';
 const ONE_WAY_ADVICE =
   'A write stores the output of the schema. Convert this field outside the schema, or use a codec that converts both ways.';
 
@@ -76,29 +77,27 @@ export function encodeOutput<V>(
   field: string,
   input: Uint8Array,
 ): Uint8Array {
-  const refuse = (path: JsonPath, problem: string): KvError => {
-    const message = `${field}: ${formatPath(path, field)} ${problem}; nothing was written`;
-    return new KvError('INVALID_ARGUMENT', message, { advice: ONE_WAY_ADVICE });
-  };
-  const toText = (output: V): string => {
-    const loss = tryOrUndefined(() => findLoss(output));
-    const text = loss ? undefined : tryOrUndefined(() => JSON.stringify(output));
-    if (text !== undefined) return text;
-    throw refuse(loss?.path ?? [], 'is converted by the schema to something that JSON cannot hold');
-  };
   const given = decodeText(input) as string;
-  const text = toText(parseWith(schema, field, JSON.parse(given)));
+  const output = parseWith(schema, field, JSON.parse(given));
+  const text = tryOrUndefined(() => JSON.stringify(output));
   if (text === given) return input;
+  const loss = tryOrUndefined(() => findLoss(output));
+  if (loss || text === undefined)
+    throw refuseOutput(field, loss?.path ?? [], `${CONVERTED} that JSON cannot hold`);
   const again = validate(schema, field, JSON.parse(text));
   if (again.issues !== undefined)
-    throw refuse(
-      keysOf(again.issues[0]),
-      'is converted by the schema to something that it rejects',
-    );
-  const reread = toText(again.value);
-  const changed = reread !== text && findDifference(parseJsonTree(text), parseJsonTree(reread));
-  if (changed) throw refuse(pathOf(changed), 'would be converted again by every read');
+    throw refuseOutput(field, keysOf(again.issues[0]), `${CONVERTED} that it rejects`);
+  const reread = tryOrUndefined(() => JSON.stringify(again.value));
+  if (reread === text) return Buffer.from(text);
+  const stored = parseJsonTree(text);
+  const changed = findDifference(stored, reread === undefined ? undefined : parseJsonTree(reread));
+  if (changed) throw refuseOutput(field, pathOf(changed), 'would be converted again by every read');
   return Buffer.from(text);
+}
+
+function refuseOutput(field: string, path: JsonPath, problem: string): KvError {
+  const message = `${field}: ${formatPath(path, field)} ${problem}; nothing was written`;
+  return new KvError('INVALID_ARGUMENT', message, { advice: ONE_WAY_ADVICE });
 }
 
 /** Returns the schema's output, or throws INVALID_ARGUMENT with its issues, naming `field`. */

@@ -47,8 +47,7 @@ const TRACKER = Symbol('quorate.tracker');
 /** The reads and writes of one run of a callback. */
 export class ValueEditor {
   readonly #inexact: InexactValue[] = [];
-  /** The last write of each key, by its bytes as a Latin-1 string. */
-  readonly #writes = new Map<string, { key: Uint8Array; kind: 'delete' | 'object' | 'other' }>();
+  readonly #writes: { key: Uint8Array; kind: 'delete' | 'object' | 'other' }[] = [];
 
   constructor(private readonly connection: EditorSettings) {}
 
@@ -83,22 +82,24 @@ export class ValueEditor {
     if (problem !== undefined) throw problem;
     const isLeftAlone = encoded.isUntouched && original && isOriginal(original, next);
     const isNewObject = isObject(next) && !ArrayBuffer.isView(next) && !isLeftAlone;
-    this.#writes.set(toLatin1(key), { key, kind: isNewObject ? 'object' : 'other' });
+    this.#writes.push({ key, kind: isNewObject ? 'object' : 'other' });
     return encoded;
   }
 
   delete(key: Uint8Array): void {
-    this.#writes.set(toLatin1(key), { key, kind: 'delete' });
+    this.#writes.push({ key, kind: 'delete' });
   }
 
   /** Call this after the last write. Throws if a record may have moved without a part of it. */
   checkMoves(): void {
-    for (const { key, json } of this.#inexact) {
-      if (!json.lost[0] || this.#writes.get(toLatin1(key))?.kind !== 'delete') continue;
-      const target = [...this.#writes.values()].find(({ kind }) => kind === 'object');
-      const action = target && `deletes the key, which may be a move to ${formatKey(target.key)}`;
-      if (action) throw refuseLoss(key, json.lost[0], action);
-    }
+    if (this.#inexact.length === 0) return;
+    const lastWrites = new Map(this.#writes.map((write) => [toLatin1(write.key), write]));
+    const target = [...lastWrites.values()].find(({ kind }) => kind === 'object');
+    if (target === undefined) return;
+    const action = `deletes the key, which may be a move to ${formatKey(target.key)}`;
+    for (const { key, json } of this.#inexact)
+      if (json.lost[0] && lastWrites.get(toLatin1(key))?.kind === 'delete')
+        throw refuseLoss(key, json.lost[0], action);
   }
 
   /** Call this with what the callback returned or threw, and pass the result to the application. */
