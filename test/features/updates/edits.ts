@@ -3,12 +3,16 @@
 import fc from 'fast-check';
 import { isList, leafOf, sampleOf, type Loose, type ObjectShape, type Shape } from './shapes.js';
 
+type Style = 'in place' | 'spread' | 'rebuild' | 'clone';
+
 export interface Edit {
   readonly key: 0 | 1;
   /** Chooses a field or an item at each level. */
   readonly path: readonly number[];
-  /** How the objects on the path are copied. */
-  readonly style: 'in place' | 'spread' | 'rebuild' | 'clone';
+  /** How the record is copied. */
+  readonly style: Style;
+  /** How the nested objects on the path are copied. */
+  readonly nestedStyle: Style;
   readonly change: 'nothing' | 'set' | 'stray' | 'sort' | 'filter' | 'push';
 }
 
@@ -38,6 +42,7 @@ export const programs: fc.Arbitrary<Program> = fc.record({
       key: fc.constantFrom(0, 1),
       path: fc.array(fc.nat(11), { minLength: 1, maxLength: 5 }),
       style: fc.constantFrom('in place', 'in place', 'spread', 'spread', 'rebuild', 'clone'),
+      nestedStyle: fc.constantFrom('in place', 'spread', 'rebuild', 'clone'),
       change: fc.constantFrom('nothing', 'set', 'set', 'stray', 'sort', 'filter', 'push'),
     }),
     { minLength: 1, maxLength: 3 },
@@ -75,13 +80,18 @@ function applyEdit(edit: Edit, shape: Shape, given: Loose, sources: Sources): Lo
       return value.filter((_: Loose, index: number) => index !== at);
     else if (edit.change === 'push') value.unshift(sampleOf(shape[0]));
     else if (value.length > 0)
-      value[at] = applyEdit({ ...edit, path }, shape[0], value[at], sources);
+      value[at] = applyEdit(
+        { ...edit, path, style: edit.nestedStyle },
+        shape[0],
+        value[at],
+        sources,
+      );
     return value;
   }
   if (edit.change === 'stray' && path.length === 0 && shape.mode !== 'strict') value.stray = true;
   const fields = Object.entries(shape.fields);
   const [name, field] = fields[(choice + 1) % fields.length] as [string, Shape];
-  value[name] = applyEdit({ ...edit, path }, field, value[name], sources);
+  value[name] = applyEdit({ ...edit, path, style: edit.nestedStyle }, field, value[name], sources);
   return value;
 }
 
