@@ -109,6 +109,8 @@ export {
   type ConsumerFailure,
   type ConsumerStatus,
   type RedactOptions,
+  type Purged,
+  type PurgeOptions,
   type Stream,
   type StreamEvent,
   type StreamInfo,

@@ -18,7 +18,7 @@ const SWEEPS = [
   'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses}.virtual',
   'features/apps/queue-law.virtual',
   'features/regions/local-levels.virtual',
-  'features/streams/laws.virtual',
+  'features/streams/{laws,purge-races}.virtual',
   'features/updates/laws.virtual',
   'features/overload/{bursts,fitting-work,laws,rates}.virtual',
   'unit/client/overload.virtual',

@@ -23,7 +23,16 @@ const SHRINK = folders('the steps that shrink a cluster');
 const LOAD = roles('role load is said to replace all roles');
 
 export const ADVICE: readonly Advice[] = [
-  { words: / --(?:force|overwrite|accept-data-loss)\b|\brm -|\bpurge\b/, tests: {} },
+  { words: / --(?:force|overwrite|accept-data-loss)\b|\brm -/, tests: {} },
+  {
+    words: /\bpurge\b/,
+    tests: {
+      'src/client/patterns/streams/stream-set.ts': [
+        'features/streams/purge',
+        'a later one removes its keys',
+      ],
+    },
+  },
   {
     words: /(?:with|give|add) --(?:lease-)?ttl\b(?!-)/i,
     tests: {

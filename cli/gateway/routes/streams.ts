@@ -79,7 +79,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
       cursor: v.optional(v.string()),
     }),
     statuses: {
-      410: 'TRIMMED: the event at from was trimmed. The first position is in oldest. REPLACED: the stream was deleted since the cursor.',
+      410: 'TRIMMED: the event at from was trimmed. The first position is in oldest. REPLACED: the stream was deleted since the cursor or position.',
     },
     async handle(kv, { name, namespace, from, cursor, limit, reverse }, call) {
       const stream = inNamespace(kv, namespace).stream(name);
@@ -99,7 +99,7 @@ export const STREAM_ROUTES: readonly HttpRoute[] = [
           last = next.cursor;
         }
       } catch (error) {
-        if (error instanceof StreamReplacedError && cursor !== undefined)
+        if (error instanceof StreamReplacedError && (cursor ?? from) !== undefined)
           throw new HttpError('REPLACED', error.message);
         if (!(error instanceof StreamTrimmedError)) throw error;
         throw new HttpError('TRIMMED', error.message, { oldest: error.oldest });

@@ -181,7 +181,7 @@ export function planRequest(
     skipsKeyOrder: false,
     goesFirst: false,
     isIndependent: base.isIndependent,
-    latestWallMs: undefined,
+    latestWallMs: base.latestWallMs,
     callTimeoutMs: undefined,
     onWaitingForReplicas: base.onWaitingForReplicas,
   };

@@ -170,6 +170,31 @@ test('concurrent withdrawals do not overdraw an account', async () => {
   expect([booked.filter(Boolean).length, await ada.balance()]).toEqual([2, 20]);
 });
 
+test.each([
+  ['loadSnapshot', 'deleted', 7],
+  ['saveSnapshot', 'deleted', 7],
+  ['append', 'deleted', 7],
+  ['read', 'trimmed', 102],
+] as const)('an account is right if, around its %s, it is %s', async (step, change, balance) => {
+  const stream = shared.kv.stream(`account/${step}`);
+  const ada = account(shared.kv, step);
+  await ada.book(1);
+  await stream.delete();
+  const { length } = await stream.append(upTo(100).map(() => ({ amount: 1 })));
+  if (step === 'loadSnapshot') await ada.balance();
+  const methods = Object.getPrototypeOf(stream) as Record<string, (...args: unknown[]) => unknown>;
+  const name = step === 'read' ? 'loadSnapshot' : step;
+  const original = methods[name]!;
+  using spy = vi.spyOn(methods, name);
+  spy.mockImplementationOnce(async (...args) => {
+    const loaded = name === 'loadSnapshot' && { result: await original.apply(stream, args) };
+    if (change === 'deleted') await stream.delete().then(() => stream.append([{ amount: 5 }]));
+    else await stream.saveSnapshot({ state: 100, length }).then(() => stream.trim({ keepLast: 1 }));
+    return loaded ? loaded.result : original.apply(stream, args);
+  });
+  expect([await ada.book(2), await ada.balance()]).toEqual([true, balance]);
+});
+
 test('concurrent misses of the cache compute once', async () => {
   const compute = vi.fn(async () => 'page');
   const pages = await Promise.all(upTo(2).map(() => remember(shared.kv, 'home', compute)));

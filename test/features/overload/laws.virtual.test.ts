@@ -16,7 +16,7 @@ import { CallLimiter } from '../../../src/client/patterns/call-limiter.js';
 import { Renewals } from '../../../src/client/patterns/renewals.js';
 import { RequestState } from '../../../src/client/requests/request-state.js';
 import { RequestWindow } from '../../../src/client/requests/request-window.js';
-import { upTo } from '../../support/shared-store.js';
+import { all, upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
 import {
   LEASE_MS,
@@ -161,7 +161,9 @@ test('a burst of 1,000 stream deletions with a dozen commits each succeeds', () 
     // Meanwhile, an unrelated get must never time out behind the requests of the deletions.
     while (!done.signal.aborted) await kv.get('other', { consistency: 'LINEARIZABLE' });
     await deletions;
-    expect(await kv.count('stream/')).toBe(0);
+    // Each stream keeps its mark and its trim point. Its other keys are empty.
+    const left = (await all(raw.scan({ prefix: 'stream/' }))).filter(({ value }) => value.length);
+    expect(left).toHaveLength(2_000);
   }));
 
 test('stream deletions that keep arriving too fast are rejected, so that their queue stops growing', () =>

@@ -152,7 +152,7 @@ describe('a burst of stream deletions', () => {
         return findLast(...given);
       });
       await Promise.all(streams.map((stream) => stream.delete()));
-      expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
+      expect(await all(kv.streams('').list())).toEqual([]);
     }),
   );
 
@@ -161,36 +161,18 @@ describe('a burst of stream deletions', () => {
     withDistantClient(async (kv) => {
       const streams = await createStreams(kv, 100);
       await Promise.all(streams.flatMap((stream) => [stream.delete(), stream.append(['new'])]));
-      expect(new Set(await Promise.all(streams.map((stream) => stream.length())))).toEqual(
-        new Set([1]),
-      );
-    }),
-  );
-
-  test(
-    'is not overtaken by an append during the last step of a long stream',
-    withDistantClient(async (kv) => {
-      // A deletion removes 64 stream commits per step, so this one takes two steps.
-      const [stream] = (await createStreams(kv, 1, /* commits */ 68)) as [
-        ReturnType<typeof kv.stream>,
-      ];
-      let [steps, appending] = [0, undefined as Promise<unknown> | undefined];
-      around(CommitLog, 'findLast', (findLast, given) => {
-        if (++steps === 2) appending = stream.append(['new']);
-        return findLast(...given);
-      });
-      await stream.delete();
-      expect(await appending).toEqual({ appended: true, length: 1 });
+      for (const events of await Promise.all(streams.map((stream) => all(stream.read()))))
+        expect(events).toMatchObject([{ position: 4, event: 'new' }]);
     }),
   );
 
   test(
     'deletes long streams, although each is deleted twice',
     withDistantClient(async (kv) => {
-      // More streams than the 64 deletions that start at once, each too long for one step.
-      const streams = await createStreams(kv, 80, /* commits */ 66);
+      // More streams than the 64 deletions that start at once.
+      const streams = await createStreams(kv, 80, /* commits */ 30);
       await Promise.all([...streams, ...streams].map((stream) => stream.delete()));
-      expect(await all(kv.scan({ prefix: 'stream/' }))).toEqual([]);
+      expect(await all(kv.streams('').list())).toEqual([]);
     }),
   );
 

@@ -1,5 +1,5 @@
 // Each event has a cursor, from which a later read can continue. Unlike a position, a cursor is
-// refused if the stream was deleted and created again.
+// refused even if all keys of the stream were deleted, and it was created again.
 //
 // Each append stores its events as one *commit*, under `stream/NAME/#at/POSITION`. A commit's life
 // id tells a stream from an earlier one of the same name. `appendCommits(stream, 2, 2)` makes two
@@ -39,6 +39,20 @@ async function cursorsOf(kv: Kv<string>): Promise<(string | undefined)[]> {
   return (await all(kv.stream('s').read())).map(({ cursor }) => cursor);
 }
 
+async function expectRefused(kv: Kv<string>, cursors: (string | undefined)[]): Promise<void> {
+  const stream = kv.stream('s');
+  for (const cursor of cursors) {
+    const reverse = stream.read({ cursor, reverse: true });
+    for (const events of [stream.read({ cursor }), reverse, stream.watch({ cursor })]) {
+      const error = await events[Symbol.asyncIterator]()
+        .next()
+        .catch((thrown: unknown) => thrown);
+      expect(error).toBeInstanceOf(StreamReplacedError);
+      expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', field: 'cursor' });
+    }
+  }
+}
+
 describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, write) => {
   test('a read continues from a cursor in either direction, also after a redaction', () =>
     withThreeNodes(async (kv) => {
@@ -71,26 +85,29 @@ describe.each(Object.entries(WRITERS))('on a stream written by %s', (_writer, wr
     }));
 
   test.each(Object.entries(REPLACEMENTS))(
-    'every cursor is refused after the stream is deleted and replaced by %s',
+    'every cursor is refused after the keys are deleted and replaced by %s',
     (_, replace) =>
       withThreeNodes(async (kv) => {
         await write(kv);
-        const stream = kv.stream('s');
         const cursors = await cursorsOf(kv);
-        await stream.delete();
+        await kv.deletePrefix('stream/s/#');
         await replace(kv);
-        for (const cursor of cursors) {
-          const reverse = stream.read({ cursor, reverse: true });
-          for (const events of [stream.read({ cursor }), reverse, stream.watch({ cursor })]) {
-            const error = await events[Symbol.asyncIterator]()
-              .next()
-              .catch((thrown: unknown) => thrown);
-            expect(error).toBeInstanceOf(StreamReplacedError);
-            expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', field: 'cursor' });
-          }
-        }
+        await expectRefused(kv, cursors);
       }),
   );
+
+  test('every cursor is refused after a deletion, whatever follows it', () =>
+    withThreeNodes(async (kv) => {
+      await write(kv);
+      const stream = kv.stream<number>('s');
+      const cursors = await cursorsOf(kv);
+      await stream.delete();
+      await expectRefused(kv, cursors);
+      await appendCommits(stream, 2, 1);
+      await expectRefused(kv, cursors);
+      await stream.trim({ keepLast: 1 });
+      await expectRefused(kv, cursors);
+    }));
 });
 
 test('a cursor costs no more lookups than a position', () =>

@@ -1,6 +1,6 @@
-// Tests the deletion of streams, mostly while consumers run. A *life* of a stream lasts from its
-// first append to its deletion. The next life has the same name and starts at position 0 again, so
-// a consumer must not apply its old checkpoint to it.
+// Tests the deletion of streams, mostly while consumers run. `stream.delete` takes a position with a
+// *mark*, after which the stream continues. Deleting all its keys ends a *life* of the stream. The
+// next life starts at position 0 again, so a consumer must not apply its old checkpoint to it.
 //
 // Each append stores its events as one *commit*, under `stream/NAME/#at/POSITION`, with the id of
 // its life. A consumer's checkpoint is under `stream/NAME/#consumer/CONSUMER`.
@@ -12,10 +12,15 @@
 import { describe, expect, test, vi } from 'vitest';
 import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
 import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
-import { viewOf } from '../../../src/client/keys/view.js';
-import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
-import type { ConsumedEvent, Kv, TransactionContext } from '../../../src/index.js';
+import {
+  StreamReplacedError,
+  StreamTrimmedError,
+  type ConsumedEvent,
+  type Kv,
+  type TransactionContext,
+} from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
+import { startClient } from '../apps/sim-client.js';
 import {
   eventsOf,
   appendCommits,
@@ -41,7 +46,7 @@ async function appendToModel({ event }: ConsumedEvent<unknown>, tx: TransactionC
   tx.put('model', `${(await tx.get('model')) ?? ''}${event as string}`);
 }
 
-describe.each(Object.entries(DELETIONS))('after %s', (_, remove) => {
+describe.each(Object.entries(DELETIONS))('after %s', (name, remove) => {
   test.each(['handle', 'apply'])(
     'a call of %s that is still running does not make the consumer skip events of the new stream',
     (kind) =>
@@ -71,7 +76,8 @@ describe.each(Object.entries(DELETIONS))('after %s', (_, remove) => {
       await first.stop();
       const slow = await startHeldClient(
         sim,
-        (call) => call.kind !== 'get' && Buffer.from(call.key).includes('#at/'),
+        (call) =>
+          call.kind !== 'get' && (call.kind === 'commit' || Buffer.from(call.key).includes('#at/')),
       );
       const removing = remove(slow.kv);
       await slow.untilHeld();
@@ -79,10 +85,10 @@ describe.each(Object.entries(DELETIONS))('after %s', (_, remove) => {
       await waitForLag(sim, second);
       slow.release();
       await removing;
-      expect([await kv.get('model'), await kv.count('stream/')]).toEqual(['a', 0]);
+      expect([await kv.get('model'), await all(kv.streams('').list())]).toEqual(['a', []]);
     }));
 
-  test('a consumer whose first checkpoint write was delayed delivers nothing, and leaves no key', () =>
+  test('a consumer whose first checkpoint write was delayed delivers nothing', () =>
     withThreeNodes(async (kv, sim) => {
       await kv.stream('s').append(['a']);
       const slow = await startHeldClient(sim, (call) => writesKey(call, '#consumer/'));
@@ -92,7 +98,8 @@ describe.each(Object.entries(DELETIONS))('after %s', (_, remove) => {
       slow.release();
       await sim.sleep(1_000);
       await consumer.stop();
-      expect([await kv.get('model'), await kv.count('stream/')]).toEqual([undefined, 0]);
+      expect(await kv.get('model')).toBeUndefined();
+      if (name !== 'stream.delete') expect(await kv.count('stream/')).toBe(0);
     }));
 });
 
@@ -118,7 +125,7 @@ test('a consumer keeps its position through trims, redactions and a restore that
     const stream = kv.stream('s');
     const restore = async () => {
       const entries = await all(kv.scan({ prefix: 'stream/' }));
-      await stream.delete();
+      await kv.deletePrefix('stream/');
       await kv.putMany(entries.map(({ key, value }) => [key, value] as const));
     };
     const changes = [
@@ -183,49 +190,124 @@ test('a stream that is created again does not wait for the backoff of a failing 
   }));
 
 describe('stream.delete', () => {
-  test('does not cause events to be applied again while scans still show the deleted commits', () =>
-    withThreeNodes(async (kv, sim) => {
-      await kv.stream('s').append(['a']);
-      await kv.stream('s').append(['b']);
-      const log = new CommitLog(viewOf(kv), 's');
-      // What the consumer's next three scans for the last commit will find, although it is deleted.
-      const commits = [await log.get(1), await log.get(0), await log.get(0)];
-      await kv.stream('s').delete();
-      await kv.stream('s').saveSnapshot({ state: 'makes the consumer list the stream', length: 0 });
-      // A scan does not see a committed transaction until its intents are resolved.
-      using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
-      for (const commit of commits) findLast.mockResolvedValueOnce(commit);
-      await using _ = kv.stream('s').consume('c', { apply: appendToModel });
-      await sim.until(() => findLast.mock.calls.length > commits.length);
-      await sim.sleep(1_000);
-      expect(await kv.get('model')).toBeUndefined();
+  test('takes one position, after which nothing from before it applies', () =>
+    withThreeNodes(async (kv) => {
+      const stream = kv.stream<number, string>('s');
+      await appendCommits(stream, 2, 1);
+      await stream.saveSnapshot({ state: 'old', length: 2 });
+      // The second deletion finds the stream empty, and takes no position.
+      for (const _ of upTo(2)) await stream.delete();
+      expect([await stream.length(), await stream.loadSnapshot()]).toEqual([4, undefined]);
+      expect(await all(kv.streams('').list())).toEqual([]);
+      for (const events of [[], [7]]) {
+        if (events.length > 0) await stream.append(events);
+        expect(await eventsOf(stream.read())).toEqual(events);
+        expect(await eventsOf(stream.read({ reverse: true }))).toEqual(events);
+        for (const old of [1, 2, 3]) {
+          const calls = [
+            () => all(stream.read({ from: old })),
+            () => all(stream.read({ from: old, reverse: true })),
+            () => all(stream.read({ before: old, reverse: true })),
+            () => all(stream.watch({ from: old })),
+            () => stream.saveSnapshot({ state: 'old', length: old }),
+            () => stream.redact(old, 0),
+          ];
+          for (const call of calls) await expect(call()).rejects.toThrow(StreamReplacedError);
+          expect(await stream.append([0], { expected: old })).toMatchObject({ appended: false });
+          expect(await stream.trim({ before: old })).toEqual({ removed: 0, oldest: 4 });
+        }
+      }
+      expect(await all(kv.streams('').list())).toEqual([{ name: 's', oldest: 4, length: 5 }]);
     }));
 
-  test('stops with REFUSED, and keeps the new event, if an append arrives between its steps', () =>
+  test('lets exactly one append with expected: 0 follow it, in any way', () =>
     withThreeNodes(async (kv) => {
       const stream = kv.stream<number>('s');
-      // One step deletes 64 commits, so this deletion takes two.
-      await appendCommits(stream, ...upTo(70).fill(1));
-      const [deleted] = await Promise.allSettled([stream.delete(), stream.append([70])]);
-      expect(deleted).toMatchObject({ reason: { code: 'REFUSED', outcome: 'unknown' } });
-      expect(await eventsOf(stream.read())).toEqual([70]);
+      const first = { expected: 0 };
+      const ways = [
+        async () => (await stream.append([1], first)).appended,
+        async () => (await kv.transaction().append(stream, [1], first).commit()).committed,
+        () =>
+          kv
+            .transaction((tx) => tx.append(stream, [1], first))
+            .then(
+              () => true,
+              () => false,
+            ),
+      ];
+      await stream.append([0]);
+      for (const way of ways) {
+        await stream.delete();
+        expect(await Promise.all([way(), way()])).toEqual([true, false]);
+      }
+      await stream.delete();
+      for (const id of ['a', 'a', 'b'])
+        expect(await stream.append([1], { ...first, id })).toEqual({
+          appended: id === 'a',
+          length: 9,
+        });
     }));
 
-  // One step deletes the first commit, the last, 64 commits between them, and 27 checkpoints.
-  test.each([0, 1, 2, 66, 150])(
-    'removes all keys of a stream with %i commits and 40 consumers, and no key of another stream',
+  test('makes a consumer report exactly the events that it has missed', () =>
+    withThreeNodes(async (kv, sim) => {
+      const stream = kv.stream('s');
+      const run = async (name: string) => {
+        const onError = vi.fn();
+        const consumer = stream.consume(name, { apply: appendToModel, onError });
+        await stream.append([name]);
+        await waitForLag(sim, consumer);
+        await consumer.stop();
+        return { consumer, errors: onError.mock.calls.map(([error]) => error as unknown) };
+      };
+      await run('a');
+      await stream.delete();
+      const { consumer, errors } = await run('a');
+      expect(errors).toEqual([]);
+      for (const events of [['x', 'x'], ['x']]) {
+        await stream.append(events);
+        await stream.delete();
+      }
+      expect(await consumer.status()).toMatchObject({ lag: 0, missed: 3 });
+      expect((await run('a')).errors).toEqual([expect.any(StreamTrimmedError)]);
+      expect(await consumer.status()).toMatchObject({ lag: 0, missed: 3 });
+      // A new consumer starts after the last mark.
+      const other = await run('b');
+      expect([other.errors, await other.consumer.status()]).toMatchObject([[], { missed: 0 }]);
+      expect(await kv.get('model')).toBe('aaaab');
+    }));
+
+  test('is no rollback for a new consumer that has found the last commit before it', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 1, 1);
+      const reader = await startHeldClient(sim, ({ key }) =>
+        Buffer.from(key).includes('#at-oldest'),
+      );
+      const deleter = await startHeldClient(sim, (call) => call.kind === 'put');
+      const onError = vi.fn();
+      await using consumer = reader.kv.stream('s').consume('c', { apply: appendToModel, onError });
+      await reader.untilHeld();
+      const deleting = deleter.kv.stream('s').delete();
+      await deleter.untilHeld();
+      reader.release();
+      await kv.stream('s').append(['a']);
+      await waitForLag(sim, consumer);
+      deleter.release();
+      await deleting;
+      expect([await kv.get('model'), onError.mock.calls]).toEqual(['a', []]);
+    }));
+
+  test.each([0, 1, 2, 20])(
+    'erases all %i commits and the snapshot, and nothing of another stream',
     (count) =>
       withThreeNodes(async (kv) => {
-        const stream = kv.stream<number>('s');
-        await appendCommits(kv.stream('s/sub'), 1);
-        await appendCommits(stream, ...upTo(count).fill(1));
-        await stream.saveSnapshot({ state: 'old', length: count });
-        await stream.trim({ keepLast: 100 });
-        await kv.putMany(
-          upTo(40).map((n) => [`stream/s/#consumer/${n}`, '{"position":1}'] as const),
-        );
+        const stream = kv.stream('s');
+        await kv.stream('s/sub').append(['kept']);
+        for (const _ of upTo(count)) await stream.append(['secret']);
+        await stream.saveSnapshot({ state: 'secret', length: count });
+        await stream.trim({ keepLast: 10 });
         await stream.delete();
-        expect(await kv.count('')).toBe(1);
+        const stored = (await all(kv.scan({ prefix: '' }))).map(({ value }) => value).join();
+        expect(stored.match(/secret|kept/g)).toEqual(['kept']);
       }),
   );
 
@@ -233,27 +315,28 @@ describe('stream.delete', () => {
     withThreeNodes(async (kv, sim) => {
       const stream = kv.stream('s');
       await Promise.all([stream.append(['old']), stream.delete(), stream.append(['new'])]);
-      expect(await all(stream.read())).toMatchObject([{ position: 0, event: 'new' }]);
-      const consumer = stream.consume('c', { handle: () => stream.delete() });
+      expect(await all(stream.read())).toMatchObject([{ position: 2, event: 'new' }]);
+      await using consumer = stream.consume('c', { handle: () => stream.delete() });
       await waitForLag(sim, consumer);
-      await consumer.stop();
-      expect(await kv.count('stream/')).toBe(0);
+      expect(await stream.length()).toBe(4);
     }));
 
-  test('leaves a trimmed stream if it is interrupted, and can be repeated', () =>
+  test('has emptied the stream if it is interrupted, and can be repeated', () =>
     withThreeNodes(async (kv, sim) => {
       const stream = kv.stream<number>('s');
       await appendCommits(stream, 1, 1, 1, 1);
       // The deletion times out, because its call for the commit at position 2 is never released.
       const slow = await startHeldClient(sim, (call) => Buffer.from(call.key).includes('0002'));
       await expect(slow.kv.stream('s').delete()).rejects.toMatchObject({ outcome: 'unknown' });
-      await stream.append([4]);
-      expect(await eventsOf(stream.read())).toEqual([4]);
+      expect(await eventsOf(stream.read())).toEqual([]);
       await stream.delete();
-      expect(await kv.count('')).toBe(0);
+      expect([await stream.length(), await kv.get('stream/s/#at/0000000000000002')]).toEqual([
+        5,
+        '',
+      ]);
     }));
 
-  test.each(upTo(4))(
+  test.each([1, 2, 3, 4])(
     'does not damage a stream that was deleted and created again after its first %i writes',
     (writes) =>
       withThreeNodes(async (kv, sim) => {
@@ -284,7 +367,7 @@ describe('stream.delete', () => {
       });
     }));
 
-  test('is refused if another client appends meanwhile', () =>
+  test('also erases an append of another client that overtakes it', () =>
     withThreeNodes(async (kv, sim) => {
       await appendCommits(kv.stream('s'), 1);
       const slow = await startHeldClient(sim, ({ kind }) => kind === 'commit');
@@ -292,9 +375,32 @@ describe('stream.delete', () => {
       await slow.untilHeld();
       await kv.stream('s').append([1]);
       slow.release();
-      await expect(deleting).rejects.toMatchObject({ code: 'REFUSED', outcome: 'none' });
-      expect(await eventsOf(kv.stream('s').read())).toEqual([0, 1]);
+      await deleting;
+      expect([await eventsOf(kv.stream('s').read()), await kv.stream('s').length()]).toEqual([
+        [],
+        3,
+      ]);
     }));
+
+  test.each([1, 4])('does not starve beside %i busy appenders', (count) =>
+    withThreeNodes(async (kv, sim) => {
+      const over = new AbortController();
+      let length = 0;
+      const appenders = upTo(count).map(async (n) => {
+        const stream = (await startClient(sim, `a${n}`)).kv.stream('s');
+        const append = async () => ({ length } = await stream.append(upTo(1 + (length % 3))));
+        while (!over.signal.aborted) await append();
+      });
+      for (const _ of upTo(5)) {
+        const before = length;
+        await sim.until(() => length > before + 10);
+        await kv.stream('s').delete();
+      }
+      over.abort();
+      await Promise.all(appenders);
+      expect(JSON.parse((await kv.get('stream/s/#at-oldest'))!)).toMatchObject({ deletions: 5 });
+    }),
+  );
 });
 
 test.each([false, true])(

@@ -61,22 +61,22 @@ test.each(['nothing', 'an earlier commit', 'a commit of a deleted stream'])(
       const log = new CommitLog(viewOf(kv), 's');
       await stream.append(['x', 'y', 'z']);
       const ofDeletedStream = await log.get(0);
-      await stream.delete();
+      await kv.deletePrefix('stream/s/#');
       await stream.append(['a']);
       const earlier = await log.get(0);
       await stream.append(['b']);
       const onError = vi.fn();
       await using consumer = stream.consume('c', { apply: appendToModel, onError });
       await sim.sleep(5_000);
-      using findLast = vi.spyOn(CommitLog.prototype, 'findLast');
+      using findEnd = vi.spyOn(CommitLog.prototype, 'findEnd');
       const stale = {
         'an earlier commit': earlier,
         'a commit of a deleted stream': ofDeletedStream,
       }[found];
-      findLast.mockResolvedValueOnce(stale);
+      findEnd.mockResolvedValueOnce(stale);
       // Write the commit directly, because an append would use up the mocked result.
       await kv.put('stream/s/#at/0000000000000002', '{"events":["c"]}');
-      await sim.until(() => findLast.mock.calls.length > 0);
+      await sim.until(() => findEnd.mock.calls.length > 0);
       await waitForLag(sim, consumer);
       expect([await kv.get('model'), onError.mock.calls]).toEqual(['abc', []]);
     }),

@@ -1,11 +1,13 @@
 // Helpers for the tests of streams, which run against a simulated cluster in virtual time.
 
+import { IntentCommits } from '../../../src/coordinator/transactions/intents/intent-commits.js';
 import { decodeTransaction } from '../../../src/core/transactions/transaction.js';
-import type { Consumer, Kv, Stream, StreamEvent } from '../../../src/index.js';
+import type { Consumer, Kv, Purged, Stream, StreamEvent } from '../../../src/index.js';
 import type { NodeCall } from '../../../src/io/messages/link.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { all, upTo } from '../../support/shared-store.js';
+import { all, HOUR_MS, upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
+import { around, withoutEarlyResolution } from '../transactions/interference.js';
 
 /** Runs a test with a simulated cluster and a client. */
 export function withThreeNodes(
@@ -56,8 +58,10 @@ export async function startHeldClient(
   matches: (call: NodeCall) => boolean,
   unreachableKey?: string,
 ) {
+  // The name seeds the client's writer id.
+  const name = `holding at ${sim.wallMs}`;
   let held: (() => void)[] | undefined = [];
-  const { kv } = await startClient(sim, 'holding', (call, link) => {
+  const { kv } = await startClient(sim, name, (call, link) => {
     if (unreachableKey && Buffer.from(call.key).includes(unreachableKey)) return;
     if (held && matches(call)) held.push(() => link.send(call));
     else link.send(call);
@@ -70,4 +74,33 @@ export async function startHeldClient(
       held = undefined;
     },
   };
+}
+
+/**
+ * Until the test ends, the keys of a committed transaction for which `isLate` holds get their new
+ * values only after `wait`. Meanwhile, scans show the other keys changed, and these unchanged.
+ */
+export function delayIntents(isLate: (key: string) => boolean, wait: () => Promise<unknown>): void {
+  withoutEarlyResolution();
+  around(IntentCommits, 'resolveIntents', async (resolve, [keys, attempt, outcome, scope]) => {
+    const isCommitted = outcome.kind === 'committed';
+    const late = keys.filter((key) => isCommitted && isLate(Buffer.from(key).toString()));
+    await resolve(
+      keys.filter((key) => !late.includes(key)),
+      attempt,
+      outcome,
+      scope,
+    );
+    if (late.length > 0) await wait().then(() => resolve(late, attempt, outcome, scope));
+  });
+}
+
+/** Sets all clocks ahead of the true time, and waits until the nodes trust them again. */
+export async function jumpToHour(sim: SimCluster, hours: number): Promise<void> {
+  setClocks(sim, hours * HOUR_MS);
+  await sim.sleep(2_500);
+}
+
+export function purge(kv: Kv<string>): Promise<Purged> {
+  return kv.streams('').purge({ olderThanMs: 2 * HOUR_MS });
 }

@@ -167,6 +167,7 @@ class ReusedStream {
   readonly deleted: { readonly events: number[]; readonly hadLag: boolean }[] = [];
   #events: number[] = [];
   #count = 0;
+  #length = 0;
   #pending: (() => Promise<void>) | undefined;
 
   constructor(
@@ -187,7 +188,8 @@ class ReusedStream {
   }
 
   async #append(): Promise<void> {
-    await this.kv.stream(this.name).append([this.#count], { expected: this.#events.length });
+    const options = { expected: this.#events.length && this.#length };
+    ({ length: this.#length } = await this.kv.stream(this.name).append([this.#count], options));
     this.#events.push(this.#count++);
   }
 
@@ -200,7 +202,7 @@ class ReusedStream {
     const remove = random.pick<() => Promise<unknown>>([
       () => kv.stream(name).delete(),
       () => kv.deletePrefix(`stream/${name}/#`),
-      // Acts like a deletion that was interrupted before it reached the checkpoints.
+      // Acts like a `deletePrefix` that was interrupted before it reached the checkpoints.
       () => kv.deletePrefix(`stream/${name}/#at`),
     ]);
     return async () => {

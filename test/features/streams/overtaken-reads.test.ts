@@ -11,7 +11,7 @@ import { formatSortable } from '../../../src/client/patterns/pattern-context.js'
 import { CommitLog } from '../../../src/client/patterns/streams/commit-log.js';
 import type { Kv, StreamEvent } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, appendCommits, startHeldClient, withThreeNodes, writesKey } from './helpers.js';
+import { eventsOf, appendCommits, withThreeNodes } from './helpers.js';
 
 /**
  * The number of commits in a stream. A reader starts with two pages of two commits, because the SDK
@@ -38,16 +38,21 @@ const WRITERS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
   },
 };
 
-const recreate = (length: number) => async (kv: Kv<string>) => {
-  await kv.stream('s').delete();
-  await appendCommits(kv.stream('s'), ...upTo(length).fill(1));
-};
+const deleteStream = (kv: Kv<string>) => kv.stream('s').delete();
+const deleteKeys = (kv: Kv<string>) => kv.deletePrefix('stream/s/#');
+
+const recreate =
+  (remove: typeof deleteKeys | typeof deleteStream, length: number) => async (kv: Kv<string>) => {
+    await remove(kv);
+    await appendCommits(kv.stream('s'), ...upTo(length).fill(1));
+  };
 
 const DELETIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
-  'stream.delete': recreate(0),
-  deletePrefix: (kv) => kv.deletePrefix('stream/s/#'),
-  'a deletion and a shorter new stream': recreate(1),
-  'a deletion and a longer new stream': recreate(LENGTH + 1),
+  'stream.delete': deleteStream,
+  'stream.delete and appends': recreate(deleteStream, 2),
+  deletePrefix: deleteKeys,
+  'deletePrefix and a shorter new stream': recreate(deleteKeys, 1),
+  'deletePrefix and a longer new stream': recreate(deleteKeys, LENGTH + 1),
 };
 
 const READERS: Record<string, (kv: Kv<string>) => AsyncIterable<StreamEvent<unknown>>> = {
@@ -110,29 +115,31 @@ test('a reverse read does not apply the trim point of a deleted stream to the ne
     await kv.stream('s').trim({ before: 2 });
     using scan = vi.spyOn(CommitLog.prototype, 'scanBackward');
     scan.mockImplementationOnce(async function* (this: CommitLog, ...args) {
-      await kv.stream('s').delete();
+      await deleteKeys(kv);
       await kv.stream('s').append(['a', 'b', 'c', 'd']);
       yield* this.scanBackward(...args);
     });
     expect(await eventsOf(kv.stream('s').read({ reverse: true }))).toEqual(['d', 'c', 'b', 'a']);
   }));
 
-test('a deletion trims the first commit before it deletes the last, so no reader sees a shorter stream', () =>
-  withThreeNodes(async (kv, sim) => {
-    await appendCommits(kv.stream('s'), 1, 1);
-    // Holds the deletion at its final transaction, which is the one that deletes the snapshot too.
-    const slow = await startHeldClient(sim, (call) => writesKey(call, '#snapshot/'));
-    const deleting = slow.kv.stream('s').delete();
-    await slow.untilHeld();
-    await expect(all(kv.stream('s').read({ from: 0 }))).rejects.toThrow('trimmed');
-    slow.release();
-    await deleting;
+test('a read from a position continues if the commit before it is trimmed meanwhile', () =>
+  withThreeNodes(async (kv) => {
+    const stream = kv.stream<number>('s');
+    await appendCommits(stream, 1, 1);
+    using scan = vi.spyOn(CommitLog.prototype, 'scanForward');
+    scan.mockImplementationOnce(async function* (this: CommitLog, ...args) {
+      await stream.append([2]);
+      await stream.trim({ keepLast: 1 });
+      yield* this.scanForward(...args);
+    });
+    expect(await eventsOf(stream.read({ from: 2 }))).toEqual([2]);
   }));
 
 test('the error of a read during a deletion names `from` only if the caller has passed it', () =>
   withThreeNodes(async (kv, sim) => {
     shrinkPages(kv);
     for (const from of [undefined, 1]) {
+      await deleteKeys(kv);
       await WRITERS['this release']?.(kv);
       const events = kv.stream('s').read({ from })[Symbol.asyncIterator]();
       await events.next();
@@ -141,7 +148,7 @@ test('the error of a read during a deletion names `from` only if the caller has 
       await expect(all({ [Symbol.asyncIterator]: () => events })).rejects.toMatchObject({
         code: 'INVALID_ARGUMENT',
         field: from && 'from',
-        message: expect.stringContaining('a deletion'),
+        message: expect.stringContaining('its deletion'),
       });
     }
   }));

@@ -139,10 +139,10 @@ describe('a trim', () => {
   test('leaves a placeholder at position 0 even if that commit was deleted manually', () =>
     withThreeNodes(async (kv) => {
       const stream = kv.stream<number>('s');
-      await appendCommits(stream, 1, 1);
+      await appendCommits(stream, 1, 1, 1);
       await kv.delete('stream/s/#at/0000000000000000');
       await stream.trim({ before: 1 });
-      expect(await stream.append([9], { expected: 0 })).toEqual({ appended: false, length: 2 });
+      expect(await stream.append([9], { expected: 0 })).toEqual({ appended: false, length: 3 });
     }));
 
   test('does not disturb a watcher that is up to date, and is reported to one that is not', () =>
@@ -189,22 +189,27 @@ test('a redaction replaces one event, and deletes the snapshot only if that incl
     const stream = kv.stream<number, string>('s');
     await appendCommits(stream, 4, 1);
     await stream.saveSnapshot({ state: 'secret', length: 2 });
-    await stream.trim({ before: 1 });
     await Promise.all([stream.redact(2, -2), stream.redact(3, -3)]);
     expect(await stream.loadSnapshot()).toBeDefined();
     await stream.redact(1, -1);
     expect(await stream.loadSnapshot()).toBeUndefined();
-    expect(await eventsOf(stream.read())).toEqual([-1, -2, -3, 4]);
-    await expect(stream.redact(0, 0)).rejects.toMatchObject(trimmedTo(1));
+    expect(await eventsOf(stream.read())).toEqual([0, -1, -2, -3, 4]);
     await expect(stream.redact(5, 0)).rejects.toThrow('has no event at 5');
+    // The caller of this trim may still rely on the deleted snapshot.
+    await expect(stream.trim({ before: 1 })).rejects.toMatchObject({ code: 'REFUSED' });
+    await stream.saveSnapshot({ state: 'clean', length: 2 });
+    expect(await stream.trim({ before: 1 })).toEqual({ removed: 1, oldest: 1 });
+    await expect(stream.redact(0, 0)).rejects.toMatchObject(trimmedTo(1));
   }));
 
-test('a redaction can replace the snapshot that trimmed events depend on', () =>
+test('a redaction can replace, but not delete, the snapshot that trimmed events depend on', () =>
   withThreeNodes(async (kv) => {
     const stream = kv.stream<number, string>('s');
     await appendCommits(stream, 3);
     await stream.saveSnapshot({ state: 'secret', length: 3 });
     await stream.trim({ before: 2 });
+    await expect(stream.redact(2, 0)).rejects.toMatchObject({ ...INVALID, field: 'snapshot' });
+    expect(await eventsOf(stream.read())).toEqual([2]);
     const redact = (length: number) =>
       stream.redact(2, 0, { snapshot: { state: 'clean', length } });
     // A snapshot must cover the trimmed events, and must not be ahead of the stream.

@@ -56,7 +56,7 @@ test('a read never passes over a missing event', async () => {
   const stream = shared.kv.stream('gap');
   for (const n of upTo(3)) await stream.append([n]);
   await shared.kv.delete('stream/gap/#at/0000000000000001');
-  await expect(all(stream.read())).rejects.toThrow('the event at 1 was deleted');
+  await expect(all(stream.read())).rejects.toThrow('lacks the event at 1');
 });
 
 test('an empty append, an id without expected, and a name with # are refused', async () => {

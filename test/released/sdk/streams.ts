@@ -89,7 +89,7 @@ export async function deletedStreams(kv: Kv): Promise<void> {
   const stream = kv.stream<string>('cart');
   await stream.append(['a', 'b']);
   await stream.delete({ signal });
-  assert.equal(await stream.length(), 0);
+  assert.equal(await joined(stream.read()), '');
   await stream.append(['c'], { expected: 0 });
   await stream.delete();
 }

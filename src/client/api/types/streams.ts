@@ -6,8 +6,9 @@ import type { StopOptions } from './queues.js';
 import type { TransactionContext } from './transactions.js';
 
 /**
- * An append-only log of events, numbered consecutively from 0. `S` is the type of its snapshot's
- * state, `V` is the value type of its Kv, and `In` is the input type of its schema.
+ * An append-only log of events, numbered consecutively from 0, or from where its deletion has left
+ * off. `S` is the type of its snapshot's state, `V` is the value type of its Kv, and `In` is the
+ * input type of its schema.
  */
 export interface Stream<E, S = unknown, V = unknown, In = never> {
   /**
@@ -15,13 +16,13 @@ export interface Stream<E, S = unknown, V = unknown, In = never> {
    * @throws {@link StreamTrimmedError} if you pass an `id`, and the position `expected` is trimmed.
    */
   append(events: readonly (E | In)[], options?: AppendOptions): Promise<Appended>;
-  /** Returns the position of the next event. Trimmed events still count. */
+  /** Returns the position of the next event. Trimmed and deleted events still count. */
   length(): Promise<number>;
   /**
    * Iterates over the events in order, including all those acknowledged before the call.
    * @throws {@link StreamTrimmedError} if `from` is trimmed, or a trim overtakes a forward read.
-   * @throws {@link StreamReplacedError} if the stream was deleted since `cursor`, or during the
-   * read.
+   * @throws {@link StreamReplacedError} if the position or `cursor` is from before a deletion, or a
+   * deletion overtakes the read.
    */
   read(options?: StreamReadOptions): AsyncIterable<StreamEvent<E>>;
   /**
@@ -33,31 +34,37 @@ export interface Stream<E, S = unknown, V = unknown, In = never> {
   /**
    * Removes the oldest events. Positions, the length and the snapshot do not change. If the call
    * fails, repeat it.
+   * @throws REFUSED if a redaction has deleted the snapshot, and none was saved since.
    */
   trim(options: TrimOptions): Promise<Trimmed>;
   /**
    * Replaces the event at `position`, and atomically deletes the snapshot if it covers that event.
    * Watchers and consumers that have passed the event do not get it again.
    * @throws {@link StreamTrimmedError} if the position is trimmed.
+   * @throws INVALID_ARGUMENT if it would delete the snapshot of a trimmed stream. Pass `snapshot`.
    */
   redact(position: number, replacement: E | In, options?: RedactOptions<S>): Promise<void>;
   /**
-   * Deletes the stream with its snapshot and its consumers' positions. The name can then be used
-   * again, from position 0. Consumers may keep running. If the call fails, the stream may be
-   * trimmed: repeat it.
-   * @throws REFUSED if it notices a concurrent write to the stream.
+   * Deletes the stream's events and snapshot. The deletion takes one position, and a later append
+   * continues after it. Writers and consumers may keep running. If the call fails, repeat it.
    */
   delete(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
   /** Starts a consumer of this stream. See {@link StreamSet.consume}. */
   consume<T = V>(name: string, options: ConsumeOptions<E, T>): Consumer;
-  /** Saves a snapshot, unless the stored snapshot covers more events. */
+  /**
+   * Saves a snapshot, unless the stored snapshot covers more events.
+   * @throws {@link StreamReplacedError} if its length is from before a deletion.
+   */
   saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void>;
   /** Returns the snapshot that covers the most events, or undefined if none was saved. */
   loadSnapshot(): Promise<StreamSnapshot<S> | undefined>;
 }
 
 export interface AppendOptions {
-  /** Appends only if the stream has exactly this length. Default: no check. */
+  /**
+   * Appends only if the stream has exactly this length. 0 also matches a stream that has had no
+   * append since its deletion. Default: no check.
+   */
   readonly expected?: number | undefined;
   /**
    * An idempotency key, which requires `expected`. Repeating a call that took effect, for example
@@ -80,7 +87,7 @@ export interface StreamWatchOptions {
   readonly from?: number | undefined;
   /**
    * Continues after the event that has this `cursor`, in the direction of the read. Unlike a
-   * position, it never continues in a stream that was deleted and created again. Default: none.
+   * position, it is refused even after the deleted stream has been purged. Default: none.
    */
   readonly cursor?: string | undefined;
   /** Cancels the iteration, which throws CANCELLED. Default: none. */
@@ -126,8 +133,8 @@ export interface TrimOptions {
 
 export interface RedactOptions<S> {
   /**
-   * A cleaned snapshot, which atomically replaces the stored one. Use it if the snapshot is all
-   * that is left of trimmed events. Default: none.
+   * A cleaned snapshot, which atomically replaces the stored one. It is required if that covers
+   * the event, and the stream is trimmed. Default: none.
    */
   readonly snapshot?: StreamSnapshot<S> | undefined;
 }
@@ -139,10 +146,36 @@ export interface Trimmed {
   readonly oldest: number;
 }
 
+export interface PurgeOptions {
+  /**
+   * Purges the streams that were deleted longer ago than this, at least 7,200,000 (two hours).
+   * Choose more than the time for which your application keeps a position or a length.
+   */
+  readonly olderThanMs: number;
+  /** Is called after each stream, with the counts so far. Default: none. */
+  readonly onProgress?: ((counts: Purged) => void) | undefined;
+  /** Cancels the call, which rejects with CANCELLED. Default: none. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface Purged {
+  /** The number of deleted streams whose keys this call has removed. */
+  readonly purged: number;
+  /** The number of deleted streams that are left for a later call. */
+  readonly kept: number;
+  /** The number of streams that are not deleted. */
+  readonly live: number;
+}
+
 /** The streams whose names start with a prefix. */
 export interface StreamSet<E, V = unknown> {
-  /** Lists the streams that have ever had an event, in the order of their keys. */
+  /** Lists the streams that have had an event and are not deleted, in the order of their keys. */
   list(options?: { readonly signal?: AbortSignal | undefined }): AsyncIterable<StreamInfo>;
+  /**
+   * Removes the few keys that each deleted stream leaves, so that its name starts at position 0
+   * again. Writers and consumers may keep running. If the call fails, repeat it.
+   */
+  purge(options: PurgeOptions): Promise<Purged>;
   /**
    * Starts a consumer, which gets every event in order within its stream. Its position in each
    * stream is stored under `name`, so a new name starts afresh, at `from`. Any number of processes
@@ -201,8 +234,8 @@ export interface ConsumeOptions<E, V = unknown> {
   readonly leaseMs?: number | undefined;
   /**
    * Called after each failure, with the stream and position if they are known. The consumer keeps
-   * running. A {@link StreamTrimmedError} means that it skips events that were trimmed before it
-   * got them. Default: emit a process warning, except for requests that can be retried.
+   * running. A {@link StreamTrimmedError} means that it skips events that were trimmed or deleted
+   * before it got them. Default: emit a process warning, except for requests that can be retried.
    */
   readonly onError?:
     | ((error: unknown, at?: { readonly stream: string; readonly position: number }) => unknown)
@@ -228,7 +261,7 @@ export interface Consumer extends AsyncDisposable {
 export interface ConsumerStatus {
   /** The number of events that the consumer has yet to get. */
   readonly lag: number;
-  /** The number of events that were trimmed before the consumer got them. */
+  /** The number of events that were trimmed or deleted before the consumer got them. */
   readonly missed: number;
   /** The number of streams whose next event is failing. */
   readonly failing: number;

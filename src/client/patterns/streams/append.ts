@@ -8,25 +8,22 @@
 
 import { KvError } from '../../../core/errors.js';
 import { checkValue } from '../../../core/limits.js';
+import { formatVersion } from '../../../core/records/version.js';
 import type { TransactionItem } from '../../../core/transactions/transaction.js';
 import { toPartialFailure } from '../../api/failures.js';
-import {
-  StreamConflictError,
-  StreamTrimmedError,
-  type Appended,
-  type AppendOptions,
-} from '../../api/types/streams.js';
+import { StreamConflictError, type Appended, type AppendOptions } from '../../api/types/streams.js';
 import type { TransactionOptions } from '../../api/types/transactions.js';
 import { viewOf } from '../../keys/view.js';
-import { ABSENT } from '../../requests/expect.js';
+import { ABSENT, expectVersion } from '../../requests/expect.js';
 import { groupCompareAndSet } from '../../transactions/atomic/group-compare-and-set.js';
 import type { GroupStrategy, QueuedCall } from '../../transactions/coalescing/call-group.js';
 import { enqueue } from '../../transactions/coalescing/key-queues.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import type { Expansion, LengthConflict, PatternInsert } from '../../transactions/inserts.js';
-import type { CommitLog, TrimPoint } from './commit-log.js';
-import { decodeCommit, encodeCommit, KEY_HOLD_MS, type Commit } from './commit.js';
-import { repairEnd } from './repair.js';
+import { formatCommitKey, type CommitLog } from './commit-log.js';
+import { decodeCommit, encodeCommit, encodeMark, TRUSTED_HOLD_MS, type Commit } from './commit.js';
+import { createRemovedError } from './errors.js';
+import type { TrimPoint } from './trim-point.js';
 
 /**
  * The size limit for combining appends. Each append reads the last commit, so commits should stay
@@ -35,11 +32,8 @@ import { repairEnd } from './repair.js';
 const MAX_SHARED_COMMIT_BYTES = 262_144;
 /** What the id of the life adds to the JSON of a commit. */
 const LIFE_BYTES = ',"life":"0123456789abcdef"'.length;
-/**
- * For how long an append relies on a trimmed key being kept. The rest of `KEY_HOLD_MS` allows for
- * clock skew.
- */
-const TRUSTED_HOLD_MS = KEY_HOLD_MS / 2;
+/** The same, with the time of the append. */
+const METADATA_BYTES = LIFE_BYTES + ',"appended":"0123456789ab-0123-0123456789abcdef"'.length;
 
 const EMPTY: StreamEnd = { last: undefined, latestWallMs: undefined };
 
@@ -68,6 +62,7 @@ export class Append implements PatternInsert {
   /** The caller's idempotency key. */
   readonly id: string | undefined;
   readonly bytes: number;
+  readonly #createdMs: number;
   /** Used only in a transaction: the result according to the latest attempt. */
   result: Appended = { appended: true, length: 0 };
 
@@ -82,6 +77,12 @@ export class Append implements PatternInsert {
     this.expected = expected;
     this.id = id;
     this.bytes = encodeCommit({ events, id }).length;
+    this.#createdMs = log.connection.nowMs();
+  }
+
+  /** The length that the stream must have if `last` is its last commit. 0 stands for "empty". */
+  expectedAfter(last: Commit | undefined): number | undefined {
+    return this.expected === 0 && last?.isMark ? last.end : this.expected;
   }
 
   /** Appends the events without a transaction. */
@@ -96,16 +97,21 @@ export class Append implements PatternInsert {
   /** Returns the writes for `appends`, which are all of a transaction's appends to this stream. */
   async expand(appends: readonly Append[], options: TransactionOptions): Promise<Expansion> {
     const { log } = this;
+    const readMs = this.connection.nowMs();
     const { last, latestWallMs } = await findEnd(log, this.expected, options);
     const commits: { start: number; appends: Append[]; canJoin(next: Append): boolean }[] = [];
     const length = last?.end ?? 0;
     let end = length;
     for (const append of appends) {
-      if (append.expected !== undefined && append.expected !== end) {
-        // Lets other waiting transactions fail without a read, if they expect a shorter stream.
+      if ((append.expectedAfter(last) ?? end) !== end) {
+        // Lets other waiting transactions fail without a read, if they expect a shorter stream. But
+        // a deletion since the read may have emptied the stream for a later one.
         const rejectIfStale = (other: PatternInsert) =>
-          other.conflictsOn === this.conflictsOn && (other.expected ?? length) < length
-            ? (other as Append).#reject(length)
+          other instanceof Append &&
+          other.conflictsOn === this.conflictsOn &&
+          (other.expectedAfter(last) ?? length) < length &&
+          (other.expected !== 0 || other.#createdMs <= readMs)
+            ? other.#reject(length)
             : undefined;
         return { items: [], conflict: append.#reject(end), rejectIfStale };
       }
@@ -153,16 +159,17 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
     // Creating a signal is slow, so do it only if a caller can cancel.
     const signal = calls.some((call) => call.retry.signal) ? retry.signal : undefined;
     const options = { signal, timeoutMs: retry.nextTimeoutMs() };
-    // Every stream that has events has a key at position 0. So an append that expects an empty
-    // stream can skip the read: if the stream is not empty, the compare-and-set fails.
-    const assumesEmpty = expected === 0 && calls[0] === group.first && retry.conflicts === 0;
-    let { last, latestWallMs } = assumesEmpty ? EMPTY : await findEnd(log, expected, options);
-    // `hasLost` is set once another client's commit has taken the key first.
-    for (let hasLost = false; ; hasLost = true) {
+    // Every stream that has had events has a key at position 0. So an append that expects an empty
+    // stream can skip the read, and leave the check to its compare-and-set. Its commit needs the
+    // cluster's time, which is unknown before the first connection.
+    const isFirstAttempt = calls[0] === group.first && retry.conflicts === 0;
+    const assumesNew = expected === 0 && isFirstAttempt && log.connection.hasConnected;
+    const end = assumesNew ? EMPTY : await findEnd(log, expected, options);
+    for (let { last } = end; ;) {
       const start = last?.end ?? 0;
       // `findEnd` has confirmed the length if it is below the first call's `expected`.
       const isConfirmed = start < (expected ?? 0);
-      const { wrong, writers } = divideByExpected(group.calls, start, isConfirmed);
+      const { wrong, writers } = divideByExpected(group.calls, last, isConfirmed);
       if (wrong.length > 0) await endAtWrongLength(log, wrong, start, options);
       if (writers.length === 0) return;
       const appends = writers.map(({ task }) => task);
@@ -172,7 +179,7 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
         log.storedKeyAt(start),
         /* version: the key must be absent */ undefined,
         { kind: 'put', value: encodeAppends(appends, last?.life ?? log.connection.randomId()) },
-        latestWallMs,
+        end.latestWallMs,
       );
       if (result?.swapped) {
         await confirmNotTrimmed(log, last, result, options.timeoutMs);
@@ -180,7 +187,7 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
         for (const call of writers)
           call.done({ appended: true, length: (length += call.task.events.length) });
         // The other appends that expected this length have lost, unless they repeat the first's id.
-        for (const call of group.calls.filter(({ task }) => task.expected === start))
+        for (const call of group.calls.filter(({ task }) => task.expectedAfter(last) === start))
           call.done({ appended: isRepeat(call.task, appends[0]), length });
         return;
       }
@@ -188,28 +195,30 @@ const APPEND_STRATEGY: GroupStrategy<Append, Appended> = {
       // one, and a call with `expected` needs the true length. Returning runs such a group again.
       const winner = result?.found && decodeCommit(log.name, start, result.found);
       if (winner?.events === undefined || calls.some(hasExpected)) return;
-      // The winner may be a stale commit from a deleted life, which `findEnd` would notice. Reading
-      // after every loss would halve a busy stream's rate, so read only after the first loss, or if
-      // the life differs.
-      const mustCheck = last !== undefined && (!hasLost || winner.life !== last.life);
-      if (mustCheck) ({ last, latestWallMs } = await findEnd(log, undefined, options));
-      else last = winner;
+      // `findEnd` must check a commit of another life, and renew a mark.
+      if (winner.isMark || (last && winner.life !== last.life)) return;
+      last = winner;
     }
   },
 };
 
 /**
- * Divides queued calls, given that the stream was found to have `length` events. `writers` make the
+ * Divides queued calls, given that the stream was found to end with `last`. `writers` make the
  * next commit, `wrong` have an `expected` that cannot match, and the other calls must wait.
  *
- * The stream may be longer than the scan has shown. So an `expected` above `length` counts as wrong
+ * The stream may be longer than the scan has shown. So an `expected` above its length counts as wrong
  * only if a LINEARIZABLE read has confirmed the length (`isConfirmed`).
  */
-function divideByExpected(calls: readonly AppendCall[], length: number, isConfirmed: boolean) {
+function divideByExpected(
+  calls: readonly AppendCall[],
+  last: Commit | undefined,
+  isConfirmed: boolean,
+) {
+  const length = last?.end ?? 0;
   const wrong: AppendCall[] = [];
   const rest: AppendCall[] = [];
   for (const call of calls) {
-    const { expected = length } = call.task;
+    const expected = call.task.expectedAfter(last) ?? length;
     const isAhead = expected > length && rest.length === 0;
     if (isAhead && !isConfirmed) break;
     (expected < length || isAhead ? wrong : rest).push(call);
@@ -239,20 +248,24 @@ async function endAtWrongLength(
   options: TransactionOptions,
 ): Promise<void> {
   const commits = new Map<number, Promise<Commit | undefined>>();
-  const trimPoints = new Map<number, Promise<TrimPoint>>();
+  const readCommit = (start: number) => readOnce(commits, start, () => log.get(start, options));
+  let readingTrimPoint: Promise<TrimPoint> | undefined;
   const end = async (call: AppendCall): Promise<void> => {
     const { id, expected = 0 } = call.task;
     if (id === undefined || expected > length) return call.done({ appended: false, length });
-    const commit = await readOnce(commits, expected, () => log.get(expected, options));
-    if (commit?.id === id) return call.done({ appended: true, length: commit.end });
+    let commit = await readCommit(expected);
     if (commit === undefined) {
-      const { start, oldest } = await readOnce(trimPoints, expected, () =>
-        log.readTrimPoint(options),
-      );
-      // The id was trimmed with its commit, so `appended: false` could be wrong.
-      if (expected < start) throw new StreamTrimmedError('expected', log.name, expected, oldest);
+      const trimPoint = await (readingTrimPoint ??= log.readTrimPoint(options));
+      // After a deletion, an append that expects 0 is stored behind the mark.
+      const position = expected || trimPoint.first;
+      // The id was removed with its commit, so `appended: false` could be wrong.
+      if (position < trimPoint.start && position !== trimPoint.first - 1)
+        throw createRemovedError('expected', log.name, position, trimPoint);
+      commit = await readCommit(position);
     }
-    call.done({ appended: false, length });
+    call.done(
+      commit?.id === id ? { appended: true, length: commit.end } : { appended: false, length },
+    );
   };
   await Promise.all(calls.map((call) => end(call).catch((error: unknown) => call.fail(error))));
 }
@@ -262,23 +275,42 @@ function readOnce<T>(reads: Map<number, T>, position: number, read: () => T): T 
   return reads.get(position) as T;
 }
 
-/**
- * Finds the stream's last commit, after any repair that a concurrent deletion has made necessary.
- */
+/** Finds the stream's last commit. An old mark is renewed, so that no purge can remove it. */
 async function findEnd(
   log: CommitLog,
   likelyLength: number | undefined,
   options: TransactionOptions,
 ): Promise<StreamEnd> {
-  for (;;) {
-    const latestWallMs = log.connection.wallMs() + TRUSTED_HOLD_MS;
-    const last = await log.findLast(options, likelyLength);
-    if (!last || !(await repairEnd(log, last, options))) return { last, latestWallMs };
+  const { connection } = log;
+  for (let length = likelyLength; ;) {
+    const nowMs = connection.wallMs();
+    const latestWallMs = nowMs + TRUSTED_HOLD_MS;
+    const last = await log.findEnd(options, length);
+    if (!last?.isMark || nowMs < last.version.wallMs + TRUSTED_HOLD_MS)
+      return { last, latestWallMs };
+    const renewed = { ...last, appended: connection.stamp() };
+    const write = { kind: 'put', value: encodeMark(last, last.appended) } as const;
+    const items = [
+      log.item(formatCommitKey(last.start), expectVersion(last.version), write),
+      log.item(formatCommitKey(last.end), ABSENT),
+    ];
+    if (await log.commit(items, options).catch(failBeforeAppend))
+      return { last: renewed, latestWallMs };
+    length = last.end + 1;
   }
 }
 
 /**
- * Throws if the commit that was just written after `previous` has reused a trimmed key. No read is
+ * Rethrows an error without its outcome and request id. The application would take them for those
+ * of its append, which has not been sent.
+ */
+function failBeforeAppend(cause: unknown): never {
+  if (!(cause instanceof KvError) || cause.outcome === 'none') throw cause;
+  throw new KvError(cause.code, cause.message, { cause });
+}
+
+/**
+ * Throws if the commit that was just written after `previous` has reused a removed key. No read is
  * needed if `previous` is recent. Any earlier commit in that key would be even more recent, so its
  * placeholder would have made the write fail.
  */
@@ -290,15 +322,25 @@ async function confirmNotTrimmed(
 ): Promise<void> {
   // A trim never removes the key of position 0.
   if (!previous || version.wallMs < previous.appended.wallMs + TRUSTED_HOLD_MS) return;
-  const { start } = await log.readTrimPoint({ timeoutMs }).catch((cause: KvError) => {
+  const isFirst = await wasFirstAfter(log, previous, { timeoutMs }).catch((cause: KvError) => {
     throw new KvError(cause.code, cause.message, { outcome: 'unknown', requestId, cause });
   });
-  if (start <= previous.end) return;
-  const message = `the stream ${JSON.stringify(log.name)} was trimmed past this append while it was in flight, so readers may never get its events`;
+  if (isFirst) return;
+  const message = `the stream ${JSON.stringify(log.name)} was trimmed or deleted past this append while it was in flight, so readers may never get its events`;
   throw toPartialFailure(
     new KvError('REFUSED', message),
     'Check your read model before you append the events again. Compare the clocks with `kvctl clock`.',
   );
+}
+
+/** Whether the key after `previous` has never been removed. Keys are removed in their order. */
+async function wasFirstAfter(
+  log: CommitLog,
+  { start, end, life }: Commit,
+  options: TransactionOptions,
+): Promise<boolean> {
+  if ((await log.get(start, options))?.life === life) return true;
+  return (await log.readTrimPoint(options)).start === end;
 }
 
 /**
@@ -307,17 +349,18 @@ async function confirmNotTrimmed(
  */
 function createSizeLimit(first: Append): (next: Append) => boolean {
   const maxBytes = Math.min(MAX_SHARED_COMMIT_BYTES, first.connection.limits.maxValueBytes);
-  let totalBytes = LIFE_BYTES + first.bytes;
+  let totalBytes = METADATA_BYTES + first.bytes;
   return (next) => (totalBytes += next.bytes) <= maxBytes;
 }
 
-/** Omits the life if it does not fit, because older SDKs let the events fill the whole value. */
+/** The events may fill a whole value. The time, and then the life, is omitted if it does not fit. */
 function encodeAppends(appends: readonly Append[], life: string): Uint8Array {
   const { id, bytes, connection } = appends[0] as Append;
-  const hasRoom = bytes + LIFE_BYTES <= connection.limits.maxValueBytes;
+  const room = connection.limits.maxValueBytes - bytes;
   return encodeCommit({
     events: appends.flatMap(({ events }) => events),
     id,
-    life: hasRoom ? life : '',
+    life: room >= LIFE_BYTES ? life : '',
+    appended: room >= METADATA_BYTES ? formatVersion(connection.stamp()) : undefined,
   });
 }

@@ -3,14 +3,15 @@
 //
 // - A scan may show a new commit and miss the one before it. The missing commit is then read.
 // - A trim may replace commits with *placeholders*: empty keys, decoded without `events`. The trim
-//   point distinguishes such a gap from a deletion.
-// - The stream may be deleted and created again. A read never continues into another life.
-// - An append may be stored after a deletion. Its commit is *stale* if a new life has begun, and
-//   otherwise *orphaned* (classify-commit.ts). Readers skip stale commits.
+//   point explains such a gap. Any other gap is an error, unless the keys around it have changed.
+// - A scan may show only some writes of a transaction. A LINEARIZABLE read completes that of its key.
+// - All keys may be deleted, and the stream created again. A read never continues into another life.
 
 import { toLatin1 } from '../../../core/bytes.js';
-import { invalidArgument, type KvError } from '../../../core/errors.js';
+import { KvError } from '../../../core/errors.js';
 import { compareVersions } from '../../../core/records/version.js';
+import { quoteShellWord } from '../../../core/shell-word.js';
+import type { ItemWrite, TransactionItem } from '../../../core/transactions/transaction.js';
 import { bytesCodec, jsonCodec } from '../../api/codecs/codec.js';
 import type { Kv } from '../../api/types/kv.js';
 import type { ReadOptions, ScanOptions } from '../../api/types/options.js';
@@ -24,34 +25,38 @@ import { type Connection, perConnection } from '../../connection/connection.js';
 import type { ScannedRecord } from '../../keys/bulk/scan.js';
 import { scanView } from '../../keys/bulk/scan-entries.js';
 import { viewOf, type View } from '../../keys/view.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
+import { commitItems } from '../../transactions/commit.js';
 import { toVersionedValue, type VersionedValue } from '../../transactions/reads.js';
 import { buildPatternPrefix, formatSortable } from '../pattern-context.js';
-import { decodeCommit, isLaterLife, type Commit, type Placeholder } from './commit.js';
-import { follows, classifyCommit } from './classify-commit.js';
+import {
+  decodeCommit,
+  isLaterLife,
+  isSameCommit,
+  TRUSTED_HOLD_MS,
+  type Commit,
+  type Placeholder,
+} from './commit.js';
+import { createPurgedError, createRemovedError } from './errors.js';
+import { toTrimPoint, TRIM_POINT_KEY, type StoredTrimPoint, type TrimPoint } from './trim-point.js';
 
-/** How far a stream is trimmed. */
-export interface TrimPoint {
-  /** The position of the oldest event that is left. */
-  readonly oldest: number;
-  /** The start of the first commit that stays: the one that holds `oldest`, or else the last. */
-  readonly start: number;
-  /** The commits before this position have been removed. */
-  readonly cleared: number;
+/** A key that a reverse scan has found, and the key before it if that was in the same page. */
+interface Found {
+  readonly key: Commit | Placeholder;
+  readonly previous?: ScannedRecord | undefined;
 }
 
 type ForwardOptions = Pick<ScanOptions, 'lt' | 'limit' | 'signal'>;
 
-/** This key sorts before the commits, so an interrupted `deletePrefix` deletes it first. */
-export const TRIM_POINT_KEY = 'at-oldest';
 export const SNAPSHOT_KEY = 'snapshot/last';
-export const UNTRIMMED: TrimPoint = { oldest: 0, start: 0, cleared: 0 };
+export const DELETE_WRITE: ItemWrite = { kind: 'delete' };
 
 /**
  * How many keys a search for the last commit expects to pass. Aborted appends leave a tombstone or
  * two after the last commit.
  */
 const NEARBY_KEYS = 4;
-/** A reverse scan also returns the key before the last one, for `followsPrevious`. */
+/** A reverse scan also returns the key before the last one, which that must continue. */
 const SPARE_KEYS = 1;
 /** The size limit of the cache below. */
 const MAX_SEARCH_STARTS = 1_024;
@@ -67,7 +72,7 @@ export class CommitLog {
    */
   readonly keys: Kv<unknown>;
   readonly commits: Kv<Uint8Array>;
-  readonly trimPoints: Kv<TrimPoint>;
+  readonly trimPoints: Kv<StoredTrimPoint>;
   readonly snapshots: Kv<StreamSnapshot<unknown>>;
 
   constructor(
@@ -82,24 +87,51 @@ export class CommitLog {
     this.connection = view.connection;
     this.id = toLatin1(commits.prefix);
     this.keys = keys.toKv();
-    this.trimPoints = this.keys as Kv<TrimPoint>;
+    this.trimPoints = this.keys as Kv<StoredTrimPoint>;
     this.snapshots = this.keys as Kv<StreamSnapshot<unknown>>;
     this.commits = commits.toKv();
+  }
+
+  withTimeout(timeoutMs: number): CommitLog {
+    return new CommitLog(this.view.withPlan({ timeoutMs }), this.name);
+  }
+
+  /**
+   * Returns a log for a call that writes at positions which it reads from now on. Its writes time
+   * out before a purge can have freed those, however long the process pauses.
+   */
+  async withLatestWriteTime(signal?: AbortSignal): Promise<CommitLog> {
+    // The cluster's time is unknown before the first response.
+    if (!this.connection.hasConnected) await this.readTrimPoint({ signal });
+    const latestWallMs = this.connection.wallMs() + TRUSTED_HOLD_MS;
+    return new CommitLog(this.view.withPlan({ latestWallMs }), this.name);
   }
 
   storedKeyAt(position: number): Uint8Array {
     return viewOf(this.commits).storedKey(formatSortable(position));
   }
 
-  async readTrimPoint(options?: TransactionOptions): Promise<TrimPoint> {
-    return (await this.trimPoints.get(TRIM_POINT_KEY, options)) ?? UNTRIMMED;
+  /** Returns the part of a transaction that checks or writes one of `keys`. */
+  item(key: string, expect: Uint8Array, write?: ItemWrite): TransactionItem {
+    return { key: viewOf(this.keys).storedKey(key), expect, write };
   }
 
-  /** Returns `from`, or the oldest position if it is undefined. Throws if `from` is trimmed. */
-  async resolveFrom(from: number | undefined, options?: TransactionOptions): Promise<number> {
-    const { oldest } = await this.readTrimPoint(options);
-    if (from === undefined || from >= oldest) return from ?? oldest;
-    throw new StreamTrimmedError('from', this.name, from, oldest);
+  /** Returns false if a check fails. It does not wait in the connection's queues for the keys. */
+  async commit(items: readonly TransactionItem[], options: TransactionOptions): Promise<boolean> {
+    const view = viewOf(this.keys);
+    const { kind } = await runLinearizable(view, options, (retry) => commitItems(retry, items));
+    return kind === 'committed';
+  }
+
+  async readTrimPoint(options?: ReadOptions): Promise<TrimPoint> {
+    return toTrimPoint(await this.trimPoints.get(TRIM_POINT_KEY, options));
+  }
+
+  /** Returns `from`, or the oldest position if it is undefined. Throws if `from` is removed. */
+  async resolveFrom(from: number | undefined, options?: ReadOptions): Promise<number> {
+    const trimPoint = await this.readTrimPoint(options);
+    if (from === undefined || from >= trimPoint.oldest) return from ?? trimPoint.oldest;
+    throw createRemovedError('from', this.name, from, trimPoint);
   }
 
   /** Returns the commit that starts at `start`, or undefined if there is none or it is trimmed. */
@@ -110,36 +142,69 @@ export class CommitLog {
 
   /** Returns the last commit that starts at or before `position`, unless it is trimmed. */
   async findAt(position: number, options?: TransactionOptions): Promise<Commit | undefined> {
-    return this.#skipStale(await this.#findKeyAt(position, options), position + 1, options);
-  }
-
-  /** Like `findLast`, but skips stale commits. */
-  async findLastValid(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
-    return this.#skipStale(await this.findLast(options, likelyLength), undefined, options);
+    const found = await this.#findKeyAt(position, options);
+    if (found) this.#throwIfForeign(found);
+    return unlessPlaceholder(found?.key);
   }
 
   /**
-   * Returns the last commit, even a stale one, or undefined if there is none.
+   * Returns the last commit, or undefined if there is none.
    *
    * A scan does not show a transaction's commit at once. The caller may pass a length that it has
    * reason to expect as `likelyLength`. If the scan finds less, a LINEARIZABLE read checks for
    * more.
    */
   async findLast(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
-    for (let placeholderAt = -1; ;) {
-      const found = await this.#findLastKey(options);
-      if (found !== undefined && found.events === undefined) {
-        // A trim keeps the last commit, so the scan has missed a concurrent append. Scan again, and
-        // fail if the same placeholder is still last.
-        if (found.start === placeholderAt) throw this.#createDeletedError(found.start + 1);
-        placeholderAt = found.start;
-        continue;
-      }
-      const end = found?.end ?? 0;
-      if (end >= likelyLength) return found;
-      const read = { ...options, consistency: 'LINEARIZABLE' } as const;
-      if ((await this.commits.get(formatSortable(end), read)) === undefined) return found;
+    return unlessPlaceholder((await this.#findLast(options, likelyLength))?.key);
+  }
+
+  /** Like `findLast`, but if the last commit lies inside the previous one, returns that. */
+  async findFurthest(
+    options: TransactionOptions,
+    likelyLength: number,
+  ): Promise<Commit | undefined> {
+    const found = await this.#findLast(options, likelyLength);
+    const last = unlessPlaceholder(found?.key);
+    const previous = unlessPlaceholder(found && this.#decodePrevious(found));
+    return last && previous && previous.end > last.end ? previous : last;
+  }
+
+  /**
+   * Like `findLast`, but throws unless that commit continues the stream. No read could reach an
+   * event that followed it.
+   */
+  async findEnd(options?: TransactionOptions, likelyLength = 0): Promise<Commit | undefined> {
+    for (;;) {
+      const found = await this.#findLast(options, likelyLength);
+      const last = unlessPlaceholder(found?.key);
+      // Nothing before a mark matters.
+      if (found === undefined || last === undefined || last.start === 0 || last.isMark) return last;
+      const damage = await this.#findDamageBefore(last, this.#decodePrevious(found), options);
+      if (damage === undefined) return last;
+      if (!(await this.#hasChanged(last, options))) throw damage;
     }
+  }
+
+  /** `previous` is the key that the scan has shown before `last`, if any. */
+  async #findDamageBefore(
+    last: Commit,
+    previous: Commit | Placeholder | undefined,
+    options: TransactionOptions | undefined,
+  ): Promise<KvError | undefined> {
+    const read = { ...options, consistency: 'LINEARIZABLE' } as const;
+    const isOldest = async () => (await this.readTrimPoint(read)).start >= last.start;
+    // The tombstones of a trim may have filled the page. A scan past them would be slow.
+    if (previous === undefined && (await isOldest())) return undefined;
+    // The scan may have had no room for the previous key, or have missed recent ones.
+    let before = previous ?? (await this.#findBefore(last.start, options))?.key;
+    while (before === undefined || (before.events && before.end < last.start)) {
+      const start: number = before?.end ?? 0;
+      const entry = await this.commits.getEntry(formatSortable(start), read);
+      // A trim may have removed the key meanwhile.
+      if (entry === undefined) return (await isOldest()) ? undefined : this.#createGapError(start);
+      before = decodeCommit(this.name, start, entry);
+    }
+    return follows(last, before) ? undefined : this.#createBreakError(last);
   }
 
   /** Like `scanForward`, but first finds the commit that holds `from`. */
@@ -150,19 +215,13 @@ export class CommitLog {
 
   /**
    * Yields the commits that hold the events from `from` on, in order and without gaps. `start` is
-   * the start of the commit that holds `from`, or of the last commit before `from`. `life` is the
-   * life of the events that the caller has already read.
+   * the start of the commit that holds `from`, or of the last commit before `from`.
    */
-  async *scanForward(
-    start: number,
-    from: number,
-    options: ForwardOptions,
-    life?: string,
-  ): AsyncGenerator<Commit> {
+  async *scanForward(start: number, from: number, options: ForwardOptions): AsyncGenerator<Commit> {
     const { signal } = options;
     let position = start;
     let previous: Commit | undefined;
-    for await (const found of this.#scan({ ...options, gte: formatSortable(start) }, life)) {
+    for await (const found of this.#scan({ ...options, gte: formatSortable(start) })) {
       while (position <= found.start) {
         // A scan is not a snapshot: it may find a new commit but miss the previous one.
         const commit =
@@ -171,11 +230,18 @@ export class CommitLog {
             : await this.get(position, { signal });
         const needed = Math.max(position, from);
         if (commit === undefined || commit.oldest > needed) {
-          // The event is gone. `resolveFrom` throws if it was trimmed.
-          await this.resolveFrom(needed, { signal });
-          const oldest = await this.#findOrphanStart(signal);
-          if (oldest > needed) throw new StreamTrimmedError('from', this.name, needed, oldest);
-          throw this.#createDeletedError(position);
+          const isReplaced = async () => {
+            const holder = await this.findAt(position, { signal });
+            if (holder && holder.start < position && position < holder.end) return true;
+            return this.#hasChanged(found, { signal });
+          };
+          const trimPoint = await this.#explainGap(commit ? needed : position, isReplaced, signal);
+          if (trimPoint.oldest > needed)
+            throw createRemovedError('from', this.name, needed, trimPoint);
+          // Only events before `from` were trimmed.
+          if (trimPoint.start <= position) throw this.#createGapError(position);
+          position = trimPoint.start;
+          continue;
         }
         if (previous?.life && isLaterLife(commit, previous)) throw this.createRecreatedError();
         position = commit.end;
@@ -204,13 +270,14 @@ export class CommitLog {
       position ??= commit?.end ?? (await this.#findEndUpTo(from, signal));
       while (position > found.start) {
         if (commit?.end !== position) commit = await this.findAt(position - 1, { signal });
-        if (commit?.end !== position) return this.#checkTrimmedBefore(position, signal);
+        if (commit?.end !== position)
+          return this.#checkTrimmedBefore(position, previous ?? found, signal);
         if (previous?.life && isLaterLife(commit, previous)) throw this.createRecreatedError();
         position = commit.start;
         yield (previous = commit);
       }
     }
-    if (position) await this.#checkTrimmedBefore(position, signal);
+    if (position && previous) await this.#checkTrimmedBefore(position, previous, signal);
   }
 
   /**
@@ -228,16 +295,17 @@ export class CommitLog {
     if (position === 0) return;
     const reread = last && (await this.get(last.start, { signal }));
     if (last && reread) {
-      if (compareVersions(reread.appended, last.appended) === 0 && reread.end >= position) return;
+      if (isSameCommit(reread, last) && reread.end >= position) return;
     } else {
-      const { oldest } = await this.readTrimPoint({ signal });
-      if (oldest > position) throw new StreamTrimmedError('from', this.name, position, oldest);
+      const trimPoint = await this.readTrimPoint({ signal });
+      const { oldest } = trimPoint;
+      if (oldest > position) throw createRemovedError('from', this.name, position, trimPoint);
       if (oldest === position) return;
       // The application may also have deleted old commits by hand.
       for await (const { keyText } of this.commits.scan({ limit: 1, keysOnly: true, signal }))
         if (Number(keyText) >= position) return;
     }
-    const length = (await this.findLastValid({ signal }))?.end ?? 0;
+    const length = (await this.findLast({ signal }))?.end ?? 0;
     throw new StreamReplacedError(
       'from',
       `the stream was rolled back, for example by a restore or a deletion. Some of its first ${position} events were lost or replaced; it now has ${length}.`,
@@ -247,24 +315,26 @@ export class CommitLog {
 
   createRecreatedError(): KvError {
     const message = `the stream ${JSON.stringify(this.name)} was deleted and created again, and its events cannot continue the earlier ones`;
-    const advice =
-      'Read it from its beginning. If that fails too, the deletion was incomplete: delete it again.';
+    const advice = `Read it from its beginning. If that fails too, its keys are mixed. ${this.#adviseRepair()}`;
     return new StreamReplacedError('from', message, advice);
   }
 
+  /** Returns the error for keys that no call of a stream can have left. */
+  createDamageError(problem: string): KvError {
+    const message = `The stream ${JSON.stringify(this.name)} ${problem}.`;
+    return new KvError('INVALID_ARGUMENT', message, { advice: this.#adviseRepair() });
+  }
+
   /**
-   * Yields the commits and placeholders of a range, except for stale commits.
+   * Yields the commits and placeholders of a range.
    *
-   * Throws if the stream was deleted between two pages. A page that starts with a commit of the
-   * same life rules that out. In any other case, such as an empty last page, the last commit of the
-   * previous page is read again. `life` and `previous` describe what the caller has already read.
+   * Throws if all keys were deleted between two pages. A page that starts with a commit of the same
+   * life rules that out. In any other case, such as an empty last page, the last commit of the
+   * previous page is read again.
    */
-  async *#scan(
-    options: ScanOptions,
-    life?: string,
-    previous?: Commit,
-  ): AsyncGenerator<Commit | Placeholder> {
-    const { reverse, signal } = options;
+  async *#scan(options: ScanOptions): AsyncGenerator<Commit | Placeholder> {
+    const { reverse } = options;
+    let previous: Commit | undefined;
     /** The last commit of an earlier page, until a later page has yielded something. */
     let beforePage: Commit | undefined;
     // A scan may be long, so `close` ends it instead of waiting for it. This undoes the `isStep` of
@@ -274,23 +344,15 @@ export class CommitLog {
     for await (const { records } of pages) {
       beforePage = previous;
       for (const record of records) {
-        const isNewest = reverse === true && record === records[0] && previous === undefined;
-        const found = this.#decode(record, isNewest ? records[1] : undefined);
-        const commit = unlessPlaceholder(found);
-        const mayBeStale = commit && (isNewest || (life && commit.life !== life));
-        // Continue with a new scan, so that the stale commit does not count toward the limit.
-        if (mayBeStale && (await classifyCommit(this, commit, { signal })).kind === 'stale')
-          return yield* this.#scan(
-            { ...options, after: formatSortable(commit.start) },
-            life,
-            previous,
-          );
+        const key = this.#decode(record);
+        const commit = unlessPlaceholder(key);
+        if (reverse && previous === undefined && record === records[0])
+          this.#throwIfForeign({ key, previous: records[1] });
         if (beforePage && !(beforePage.life && beforePage.life === commit?.life))
           await this.#checkScanContinues(beforePage, options);
         beforePage = undefined;
         previous = commit ?? previous;
-        life = previous?.life ?? life;
-        yield found;
+        yield key;
       }
     }
     if (beforePage) await this.#checkScanContinues(beforePage, options);
@@ -307,84 +369,118 @@ export class CommitLog {
 
   /** Returns the position at which a backward scan from `from`, or from the end, must begin. */
   async #findEndUpTo(from: number | undefined, signal: AbortSignal | undefined): Promise<number> {
-    if (from === undefined) return (await this.findLastValid({ signal }))?.end ?? 0;
+    if (from === undefined) return (await this.findEnd({ signal }))?.end ?? 0;
     return (
       (await this.findAt(await this.resolveFrom(from, { signal }), { signal }))?.end ?? from + 1
     );
   }
 
-  /** Throws unless a trim, or an orphaned last commit, explains the gap before `position`. */
-  async #checkTrimmedBefore(position: number, signal: AbortSignal | undefined): Promise<void> {
-    const { oldest } = await this.readTrimPoint({ signal });
-    if (oldest < position && (await this.#findOrphanStart(signal)) < position)
-      throw this.#createDeletedError(position - 1);
-  }
-
-  /** Returns the start of the last commit if it is orphaned, or else 0. */
-  async #findOrphanStart(signal: AbortSignal | undefined): Promise<number> {
-    const last = await this.findLastValid({ signal });
-    return last?.isOrphaned ? last.start : 0;
+  /** Throws unless a trim explains the gap before `position`. `seen` is a key of the same scan. */
+  async #checkTrimmedBefore(
+    position: number,
+    seen: Commit | Placeholder,
+    signal: AbortSignal | undefined,
+  ): Promise<void> {
+    const isReplaced = () => this.#hasChanged(seen, { signal });
+    const trimPoint = await this.#explainGap(position - 1, isReplaced, signal);
+    if (position < trimPoint.first)
+      throw createRemovedError('from', this.name, position, trimPoint);
   }
 
   /**
-   * Returns `found` unless it is stale. Otherwise returns the last commit that starts before the
-   * position `before` and is not stale.
+   * Returns the trim point if it lies after the missing `position`, and otherwise throws. A purge
+   * also deletes the trim point, so the gap is damage only if the scanned keys are still in place.
    */
-  async #skipStale(
-    found: Commit | undefined,
-    before: number | undefined,
-    options: TransactionOptions | undefined,
-  ): Promise<Commit | undefined> {
-    for (let commit = found; commit;) {
-      const { kind } = await classifyCommit(this, commit, options);
-      if (kind !== 'stale') return kind === 'valid' ? commit : { ...commit, isOrphaned: true };
-      // The first search starts over, because `#searchUpward` may have stopped at the stale commit.
-      commit = unlessPlaceholder(
-        await this.#findBefore(commit === found ? before : commit.start, options),
-      );
-    }
-    return undefined;
+  async #explainGap(
+    position: number,
+    isReplaced: () => Promise<boolean>,
+    signal: AbortSignal | undefined,
+  ): Promise<TrimPoint> {
+    const read = { signal, consistency: 'LINEARIZABLE' } as const;
+    let trimPoint = await this.readTrimPoint(read);
+    if (trimPoint.oldest > position) return trimPoint;
+    if (!(await isReplaced())) throw this.#createGapError(position);
+    // A trim may have changed those keys just now.
+    trimPoint = await this.readTrimPoint(read);
+    if (trimPoint.oldest > position) return trimPoint;
+    throw createPurgedError(this.name);
   }
 
-  async #findLastKey(options?: TransactionOptions): Promise<Commit | Placeholder | undefined> {
+  /** Whether a key has been deleted or written since it was read. */
+  async #hasChanged(
+    { start, version }: Commit | Placeholder,
+    options: TransactionOptions | undefined,
+  ): Promise<boolean> {
+    const read = { ...options, consistency: 'LINEARIZABLE' } as const;
+    const entry = await this.commits.getEntry(formatSortable(start), read);
+    return !entry || !version || compareVersions(entry.version, version) !== 0;
+  }
+
+  /** Throws if a commit overlaps the previous one, or is of another life. It may follow a gap. */
+  #throwIfForeign(found: Found): void {
+    const [commit, previous] = [found.key, this.#decodePrevious(found)];
+    if (commit.events && !commit.isMark && previous?.events && !mayPrecede(previous, commit))
+      throw this.#createBreakError(commit);
+  }
+
+  async #findLast(options: TransactionOptions | undefined, likelyLength: number) {
+    const read = { ...options, consistency: 'LINEARIZABLE' } as const;
+    for (let placeholderAt = -1; ;) {
+      const found = await this.#findLastKey(options);
+      if (found !== undefined && found.key.events === undefined) {
+        // A trim keeps the last commit. So the scan has missed a concurrent append, or has shown
+        // only a part of a deletion or a purge. Complete those, and scan again.
+        const { start } = await this.readTrimPoint(read);
+        await this.commits.get(formatSortable(start), read);
+        if (await this.#hasChanged(found.key, options)) continue;
+        if (found.key.start === placeholderAt) throw this.#createGapError(placeholderAt + 1);
+        placeholderAt = found.key.start;
+        continue;
+      }
+      const end = unlessPlaceholder(found?.key)?.end ?? 0;
+      if (end >= likelyLength) return found;
+      if ((await this.commits.get(formatSortable(end), read)) === undefined) return found;
+    }
+  }
+
+  async #findLastKey(options?: TransactionOptions): Promise<Found | undefined> {
     const nearby = await this.#findNearby(undefined, options);
     if (nearby !== 'not-nearby') return nearby;
-    // Many tombstones follow the last commit, because a longer stream of this name was deleted. A
-    // reverse scan would have to pass all of them, so search from below instead.
+    // Many tombstones follow the last commit, because a longer stream's keys were deleted. A reverse
+    // scan would have to pass all of them, so search from below instead.
     const starts = getSearchStarts(this.connection);
     const found =
       (await this.#searchUpward(starts.get(this.id) ?? 0, options)) ??
       (await this.#findBefore(undefined, options));
     if (starts.size === MAX_SEARCH_STARTS) starts.clear();
-    starts.set(this.id, unlessPlaceholder(found)?.end ?? 0);
+    starts.set(this.id, unlessPlaceholder(found?.key)?.end ?? 0);
     return found;
   }
 
   /** Looks for the last commit in ranges of doubling size. `from` affects only the speed. */
-  async #searchUpward(from: number, options?: TransactionOptions): Promise<Commit | undefined> {
+  async #searchUpward(from: number, options?: TransactionOptions): Promise<Found | undefined> {
     for (let position = from, step = 1; ; step *= 2) {
       const found = await this.#findKeyAt(position + step, options);
-      if (found === undefined || found.end <= position + step) return found;
-      position = found.end;
+      if (found?.key.events === undefined) return undefined;
+      if (found.key.end <= position + step) return found;
+      position = found.key.end;
     }
   }
 
-  async #findKeyAt(position: number, options?: TransactionOptions): Promise<Commit | undefined> {
+  async #findKeyAt(position: number, options?: TransactionOptions): Promise<Found | undefined> {
     const nearby = await this.#findNearby(position + 1, options);
-    return unlessPlaceholder(
-      nearby === 'not-nearby' ? await this.#findBefore(position + 1, options) : nearby,
-    );
+    return nearby === 'not-nearby' ? this.#findBefore(position + 1, options) : nearby;
   }
 
   /** Like `#findBefore`, but gives up if it finds only tombstones in two small pages. */
   async #findNearby(
     before: number | undefined,
     options?: TransactionOptions,
-  ): Promise<Commit | Placeholder | undefined | 'not-nearby'> {
+  ): Promise<Found | undefined | 'not-nearby'> {
     const scan = { ...lastKeyBefore(before), ...options, pageSize: NEARBY_KEYS };
     let pageCount = 0;
     for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', SPARE_KEYS)) {
-      if (records[0]) return this.#decode(records[0], records[1]);
+      if (records[0]) return { key: this.#decode(records[0]), previous: records[1] };
       // The first page has only two keys (the limit and a spare), so read a second page.
       if (++pageCount === 2) return 'not-nearby';
     }
@@ -395,30 +491,55 @@ export class CommitLog {
   async #findBefore(
     before: number | undefined,
     options?: TransactionOptions,
-  ): Promise<Commit | Placeholder | undefined> {
+  ): Promise<Found | undefined> {
     const scan = { ...lastKeyBefore(before), ...options };
     for await (const { records } of scanView(viewOf(this.commits), scan, 'entries', SPARE_KEYS))
-      if (records[0]) return this.#decode(records[0], records[1]);
+      if (records[0]) return { key: this.#decode(records[0]), previous: records[1] };
     return undefined;
   }
 
-  /** `before` is the record of the previous key, from which `followsPrevious` is determined. */
-  #decode({ key, fields }: ScannedRecord, before?: ScannedRecord): Commit | Placeholder {
+  #decode({ key, fields }: ScannedRecord): Commit | Placeholder {
     const start = Number(toLatin1(key.subarray(viewOf(this.commits).prefix.length)));
-    const found = decodeCommit(this.name, start, toVersionedValue(fields) as VersionedValue);
-    if (!before || !found.events) return found;
+    return decodeCommit(this.name, start, toVersionedValue(fields) as VersionedValue);
+  }
+
+  #decodePrevious({ previous }: Found): Commit | Placeholder | undefined {
     try {
-      return { ...found, followsPrevious: follows(found, this.#decode(before)) };
+      return previous && this.#decode(previous);
     } catch {
-      // The previous key does not hold a commit. That must fail only the calls that need its
-      // events.
-      return { ...found, followsPrevious: true };
+      // The key does not hold a commit. That must fail only the calls that need its events.
+      return { start: 0 };
     }
   }
 
-  #createDeletedError(position: number): KvError {
-    return invalidArgument('from', `the event at ${position} was deleted; read from a later one`);
+  #createGapError(position: number): KvError {
+    return this.createDamageError(`lacks the event at ${position}, which was not trimmed`);
   }
+
+  #createBreakError({ start }: Commit): KvError {
+    return this.createDamageError(`has events at ${start} that do not continue the earlier ones`);
+  }
+
+  #adviseRepair(): string {
+    const namespace = Buffer.from(this.view.prefix).toString();
+    const option = namespace && ` --namespace ${quoteShellWord(namespace)}`;
+    return `If a restore, an import or a deletion of its keys is unfinished, finish that. Otherwise run: kvctl stream repair ${quoteShellWord(this.name)}${option}`;
+  }
+}
+
+/** Returns the name of a commit's key among `CommitLog.keys`. */
+export function formatCommitKey(start: number): string {
+  return `at/${formatSortable(start)}`;
+}
+
+/** Whether `commit` continues the key before it. After a placeholder, a trim has kept it. */
+export function follows(commit: Commit, previous: Commit | Placeholder): boolean {
+  if (previous.events === undefined) return true;
+  return previous.end === commit.start && mayPrecede(previous, commit);
+}
+
+function mayPrecede(previous: Commit, commit: Commit): boolean {
+  return previous.end <= commit.start && (previous.life === '' || !isLaterLife(commit, previous));
 }
 
 function lastKeyBefore(position: number | undefined) {

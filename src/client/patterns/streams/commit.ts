@@ -2,12 +2,18 @@
 // position of its first event. For example, appending three events and then two creates `at/0` and
 // `at/3`, and the stream ends at 5.
 //
-// A *life* of a stream lasts from its first append to its deletion. Each commit names its life, so
-// that readers notice if the stream was deleted and created again.
+// A deletion takes a position with a *mark*: a commit of one trimmed event. The stream continues
+// after it. Positions begin at 0 again only if all keys are gone, as after a purge. That ends a
+// *life* of the stream. Each commit names its life, so that readers notice.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import { KvError } from '../../../core/errors.js';
-import { formatVersion, parseVersion, type Version } from '../../../core/records/version.js';
+import {
+  compareVersions,
+  formatVersion,
+  parseVersion,
+  type Version,
+} from '../../../core/records/version.js';
 import { jsonCodec, parseJsonFields } from '../../api/codecs/codec.js';
 
 /** The JSON of a commit. All releases read `events` and `id`. */
@@ -24,8 +30,13 @@ interface StoredCommit {
    * keep their positions.
    */
   readonly trimmed?: number | undefined;
-  /** The key's first version, if a trim or `stream.redact` has rewritten the key. */
+  /**
+   * The time of the append, as a version. Older SDKs store it only when they rewrite the key, whose
+   * own version serves until then.
+   */
   readonly appended?: string | undefined;
+  /** Set in a mark. */
+  readonly deleted?: true | undefined;
 }
 
 export interface Commit {
@@ -41,22 +52,19 @@ export interface Commit {
   readonly version: Version;
   /**
    * The version of the append, which identifies the commit and gives its age. Unlike `version`, it
-   * is not changed by a trim or a redaction.
+   * is not changed by a trim, a redaction or a restore.
    */
   readonly appended: Version;
   readonly bytes: number;
-  /**
-   * Set if the scan that found this commit also saw the previous key, and this commit follows it.
-   */
-  readonly followsPrevious?: boolean;
-  /** Set by `findLastValid` if the commits before this one were deleted without a trim. */
-  readonly isOrphaned?: boolean;
+  /** Whether this is the mark of a deletion. */
+  readonly isMark: boolean;
 }
 
 /** A trimmed commit whose key still exists, so that no append can create it again. */
 export interface Placeholder {
   readonly start: number;
   readonly events?: undefined;
+  readonly version?: Version;
 }
 
 export const PLACEHOLDER = NO_BYTES;
@@ -65,9 +73,17 @@ export const PLACEHOLDER = NO_BYTES;
  * that found the stream ending at this key could create it again. README.md has the details.
  */
 export const KEY_HOLD_MS = 3_600_000;
+/** For how long a write relies on a key being kept. The rest allows for clock skew. */
+export const TRUSTED_HOLD_MS = KEY_HOLD_MS / 2;
 
 export function encodeCommit(commit: StoredCommit): Uint8Array {
   return jsonCodec.encode({ ...commit, life: commit.life || undefined });
+}
+
+/** Encodes the mark that follows `last`. */
+export function encodeMark(last: Commit | undefined, appended: Version): Uint8Array {
+  const mark = { events: [0], trimmed: 1, deleted: true } as const;
+  return encodeCommit({ ...mark, life: last?.life, appended: formatVersion(appended) });
 }
 
 /**
@@ -80,18 +96,26 @@ export function isLaterLife(
   return commit.life !== '' && commit.life !== earlier.life;
 }
 
+/** Whether both are the same commit, although it may have been rewritten or, as a mark, renewed. */
+export function isSameCommit(commit: Commit, other: Commit): boolean {
+  if (commit.isMark && other.isMark) return commit.life === other.life;
+  return compareVersions(commit.appended, other.appended) === 0;
+}
+
 export function decodeCommit(
   stream: string,
   start: number,
   { value, version }: { readonly value: Uint8Array; readonly version: Version },
 ): Commit | Placeholder {
-  if (value.length === 0) return { start };
-  const { events, id, life = '', trimmed = 0, appended } = parseJsonFields<StoredCommit>(value);
+  if (value.length === 0) return { start, version };
+  const stored = parseJsonFields<StoredCommit>(value);
+  const { events, id, life = '', trimmed = 0 } = stored;
   if (!Array.isArray(events) || events.length === 0 || !Number.isSafeInteger(start)) {
     const message = `The key at position ${start} of the stream ${JSON.stringify(stream)} does not hold events.`;
     const advice = 'Keep other data out of the prefix stream/, and restore the key from a backup.';
     throw new KvError('INVALID_ARGUMENT', message, { advice });
   }
+  const appended = parseVersion(stored.appended ?? '') ?? version;
   return {
     start,
     oldest: start + trimmed,
@@ -100,8 +124,10 @@ export function decodeCommit(
     id,
     life,
     version,
-    appended: (appended && parseVersion(appended)) || version,
+    // A writer's clock may have been ahead, but the nodes have checked the key's version.
+    appended: compareVersions(appended, version) < 0 ? appended : version,
     bytes: value.length,
+    isMark: stored.deleted === true,
   };
 }
 

@@ -1,6 +1,5 @@
 // A cursor names an event by its position and by the life of its stream, so that a later call can
-// continue after that event. If the stream has been deleted and created again, the cursor is
-// refused.
+// continue after that event. Unlike a position, it is refused even after a purge of the stream.
 
 import { invalidArgument } from '../../../core/errors.js';
 import { formatVersion } from '../../../core/records/version.js';
@@ -65,10 +64,10 @@ export async function* continueAt(
   } catch (error) {
     // If a later life was trimmed, report the wrong life. Otherwise the caller would continue at
     // `error.oldest`.
-    if (error instanceof StreamTrimmedError) await check(await log.findLastValid({ signal }));
+    if (error instanceof StreamTrimmedError) await check(await log.findLast({ signal }));
     throw error;
   }
-  if (!isChecked) await check(await log.findLastValid({ signal }));
+  if (!isChecked) await check(await log.findLast({ signal }));
 }
 
 /**

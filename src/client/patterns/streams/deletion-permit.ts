@@ -8,7 +8,6 @@ import { createOverloadedError } from '../../../core/load/wait-queue.js';
 import { Permit } from '../../../core/load/window.js';
 import type { TransactionItem } from '../../../core/transactions/transaction.js';
 import { type Connection, perConnection } from '../../connection/connection.js';
-import { REQUEST_WINDOW } from '../../connection/tuning.js';
 import type { RequestPlan } from '../../requests/request-plan.js';
 import { getRequestState } from '../../requests/request-state.js';
 import { RetryContext } from '../../transactions/coalescing/retry-context.js';
@@ -21,7 +20,7 @@ const OVERLOAD_ADVICE = 'Await the earlier deletions, and then try again.';
 
 const getLimiter = perConnection((connection) => new CallLimiter(connection));
 
-/** The right of one deletion to run. The deletion sends all its requests through this object. */
+/** The right of one deletion to run. */
 export class DeletionPermit {
   private constructor(
     private readonly connection: Connection,
@@ -46,24 +45,20 @@ export class DeletionPermit {
   }
 
   /**
-   * How many requests may be sent at once: at least one, and otherwise this deletion's share of
-   * half of the connection's request window. The other half is left to other calls.
+   * Starts a new timeout. If more than `MIN_RUNNING_CALLS` deletions are running, each request
+   * waits longer, so the timeout grows in proportion.
    */
-  get maxRequests(): number {
-    return Math.max(Math.floor(REQUEST_WINDOW.calls / 2 / getLimiter(this.connection).running), 1);
+  createRetryContext(): RetryContext {
+    const { connection, plan } = this;
+    const factor = Math.ceil(getLimiter(connection).running / MIN_RUNNING_CALLS);
+    const timeoutMs = Math.min(factor * plan.timeoutMs, MAX_TIMEOUT_MS);
+    return new RetryContext(connection, { ...plan, timeoutMs });
   }
 
-  /**
-   * Calls `send` with a new timeout. If more than `MIN_RUNNING_CALLS` deletions are running, each
-   * request waits longer, so the timeout grows in proportion.
-   */
+  /** Calls `send` with a new timeout, and records its success as progress. */
   async request<T>(send: (retry: RetryContext) => Promise<T>): Promise<T> {
-    const { connection, plan } = this;
-    const limiter = getLimiter(connection);
-    const factor = Math.ceil(limiter.running / MIN_RUNNING_CALLS);
-    const timeoutMs = Math.min(factor * plan.timeoutMs, MAX_TIMEOUT_MS);
-    const result = await send(new RetryContext(connection, { ...plan, timeoutMs }));
-    limiter.onProgress();
+    const result = await send(this.createRetryContext());
+    getLimiter(this.connection).onProgress();
     return result;
   }
 

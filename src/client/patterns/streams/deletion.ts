@@ -1,184 +1,107 @@
-// Implements `stream.delete`. A stream can have more keys than fit in a transaction. So the
-// deletion first trims the stream and deletes the commits between the first and the last, in steps.
-// One transaction then deletes the remaining keys, which ends the stream's life.
+// Implements `stream.delete`. One transaction takes the next position with a *mark*, moves the trim
+// point past it, and deletes the snapshot. An ordinary trim then removes the events.
 //
-// Every write depends on a condition, so that a slow deletion cannot damage a new stream of the
-// same name.
+// The mark competes for the same key as an append. So each append lies either before it and is
+// erased, or after it and stays. No position is used twice.
 
 import { NO_BYTES } from '../../../core/bytes.js';
-import { KvError } from '../../../core/errors.js';
-import {
-  MAX_TRANSACTION_KEYS,
-  type ItemWrite,
-  type TransactionItem,
-} from '../../../core/transactions/transaction.js';
+import type { TransactionItem } from '../../../core/transactions/transaction.js';
 import { jsonCodec } from '../../api/codecs/codec.js';
 import { toPartialFailure } from '../../api/failures.js';
-import type { Kv } from '../../api/types/kv.js';
-import type { Key, ScanOptions } from '../../api/types/options.js';
-import type { TransactionOptions } from '../../api/types/transactions.js';
 import { viewOf } from '../../keys/view.js';
 import { ABSENT, expectVersion } from '../../requests/expect.js';
-import { isQueued, runExclusively } from '../../transactions/coalescing/key-queues.js';
-import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
-import { formatSortable } from '../pattern-context.js';
-import { TRIM_POINT_KEY, SNAPSHOT_KEY, type CommitLog, type TrimPoint } from './commit-log.js';
-import { isLaterLife, PLACEHOLDER, type Commit } from './commit.js';
+import { runExclusively } from '../../transactions/coalescing/key-queues.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
+import { DELETE_WRITE, formatCommitKey, SNAPSHOT_KEY, type CommitLog } from './commit-log.js';
+import { encodeMark, PLACEHOLDER, type Commit } from './commit.js';
 import { DeletionPermit } from './deletion-permit.js';
-import { DELETE } from '../../api/delete.js';
+import { removeCommits } from './retention.js';
+import { toTrimPoint, TRIM_POINT_KEY, type TrimPoint } from './trim-point.js';
 
-/** How many commits one step deletes. Replicas exchange their values, which can be large. */
-const STEP_COMMITS = 64;
-/**
- * How many checkpoints (stored positions of consumers) the final transaction deletes. Its five
- * other keys are the first commit, the last commit, the absent key after it, the trim point and the
- * snapshot.
- */
-const STEP_CHECKPOINTS = MAX_TRANSACTION_KEYS - 5;
-const DELETE_WRITE: ItemWrite = { kind: 'delete' };
+/** Under this prefix, 0.11.0 has stored the events of appends that raced with a deletion. */
+const ARCHIVE_PREFIX = 'consumer/#';
 
-export class Deletion {
-  /**
-   * The last commit as of the first step, which identifies the life to delete. Undefined before
-   * that step. Once that life has ended, `last` is undefined, and only leftover checkpoints are
-   * deleted.
-   */
-  #target: { readonly last: Commit | undefined } | undefined;
-  /** The commits up to this key are deleted, except for the first. */
-  #cleared: Key = formatSortable(0);
-  #hasWritten = false;
-
-  constructor(private readonly log: CommitLog) {}
-
-  async run(signal: AbortSignal | undefined): Promise<void> {
-    const { keys, id, connection } = this.log;
-    let permit: DeletionPermit | undefined;
-    const step = (waiting: RetryContext) => {
-      // The first step enters the connection's queue for this stream before it waits for a permit,
-      // so that no later append overtakes the deletion. A later step must not wait in that queue:
-      // another deletion may hold the queue while it waits for this deletion's permit.
-      const names = permit !== undefined && isQueued(connection, [id]) ? [] : [id];
-      return runExclusively(waiting, names, async () =>
-        this.#step((permit ??= await DeletionPermit.acquire(waiting))),
-      );
-    };
-    try {
-      for (let isDone = false; !isDone;)
-        isDone = await runLinearizable(viewOf(keys), { signal }, step);
-      permit?.onFinished();
-    } catch (error) {
-      if (!this.#hasWritten) throw error;
-      throw toPartialFailure(error, 'The stream may be trimmed or deleted. Delete it again.');
-    } finally {
-      permit?.release();
-    }
-  }
-
-  /** Returns whether the deletion is complete. */
-  async #step(permit: DeletionPermit): Promise<boolean> {
-    const { log } = this;
-    const last = await permit.request((retry) => log.findLast(optionsOf(retry)));
-    this.#target ??= { last };
-    // The life to delete has already ended, and a new one has begun.
-    if (last && !this.#isTarget(last)) return true;
-    if (last && last.end !== this.#target.last?.end) throw this.#createInUseError();
-    if (last && last.start > 0 && !(await this.#deleteInnerCommits(permit, last))) return false;
-    const range = { prefix: 'consumer/', limit: STEP_CHECKPOINTS };
-    const checkpoints = await listKeys(permit, log.keys, range);
-    const others = [TRIM_POINT_KEY, SNAPSHOT_KEY, ...checkpoints.map(({ key }) => key)];
-    const items = others.map((key) => blindWrite(log.keys, key, DELETE_WRITE));
-    if (last && last.start > 0)
-      items.push(blindWrite(log.commits, formatSortable(0), DELETE_WRITE));
-    if (!(await this.#commitIfLast(permit, last, DELETE_WRITE, items))) return true;
-    this.#target = { last: undefined };
-    // There may be more checkpoints, or a consumer may have created one since the scan.
-    return (await listKeys(permit, log.keys, range)).length === 0;
-  }
-
-  /**
-   * Trims the stream, and deletes the next commits between the first and `last`. Returns whether
-   * all of those commits are now deleted.
-   */
-  async #deleteInnerCommits(permit: DeletionPermit, last: Commit): Promise<boolean> {
-    const { keys, commits } = this.log;
-    const range = { after: this.#cleared, lt: formatSortable(last.start), limit: STEP_COMMITS };
-    const entries = await listKeys(permit, commits, range);
-    // Trim even if there are no entries. A concurrent scan may see the last commit deleted before
-    // the first, and would take an untrimmed first commit for the stream's end. This transaction
-    // also proves that the entries belong to the life of `last`.
-    const trimPoint: TrimPoint = { oldest: last.end, start: last.start, cleared: 0 };
-    const trim = [
-      blindWrite(keys, TRIM_POINT_KEY, { kind: 'put', value: jsonCodec.encode(trimPoint) }),
-      blindWrite(commits, formatSortable(0), { kind: 'put', value: PLACEHOLDER }),
-    ];
-    if (!(await this.#commitIfLast(permit, last, undefined, trim))) return false;
-    for (const left = [...entries]; left.length > 0;) {
-      const results = await permit.request((retry) => {
-        const options = optionsOf(retry);
-        const next = left.splice(0, permit.maxRequests);
-        return Promise.all(
-          next.map(({ key, version }) =>
-            commits.cas(key, { ...options, expect: { version } }, DELETE),
-          ),
-        );
+export async function deleteStream(log: CommitLog, signal: AbortSignal | undefined): Promise<void> {
+  let permit: DeletionPermit | undefined;
+  try {
+    // The deletion enters the connection's queue for this stream before it waits for a permit, so
+    // that no later append overtakes it.
+    const [bounded, trimPoint] = await runLinearizable(viewOf(log.keys), { signal }, (waiting) =>
+      runExclusively(waiting, [log.id], async () => {
+        permit = await DeletionPermit.acquire(waiting);
+        return [await log.withLatestWriteTime(signal), await writeMark(log, permit)] as const;
+      }),
+    );
+    const running = permit as DeletionPermit;
+    await running
+      .request(({ plan }) => removeEvents(bounded.withTimeout(plan.timeoutMs), trimPoint, signal))
+      .catch((error: unknown) => {
+        const advice =
+          'The stream is deleted, but its events may still be stored. Delete it again.';
+        throw toPartialFailure(error, advice);
       });
-      // A commit has been rewritten since it was listed, so the next step lists it again.
-      if (results.some((result) => !result.swapped && result.found)) return false;
-    }
-    this.#cleared = entries.at(-1)?.key ?? this.#cleared;
-    return entries.length < STEP_COMMITS;
+    running.onFinished();
+  } finally {
+    permit?.release();
   }
+}
 
-  /**
-   * Commits `items` if the stream still ends with `last`, and applies `write` to the key of `last`
-   * in the same transaction. Returns false if another call has deleted the stream. Throws if the
-   * stream has changed in any other way.
-   */
-  async #commitIfLast(
-    permit: DeletionPermit,
-    last: Commit | undefined,
-    write: ItemWrite | undefined,
-    items: readonly TransactionItem[],
-  ): Promise<boolean> {
-    const { log } = this;
-    const checks: TransactionItem[] = [
-      { key: log.storedKeyAt(last?.end ?? 0), expect: ABSENT, write: undefined },
+/** Returns the new trim point. A stream that is empty already gets no further mark. */
+async function writeMark(log: CommitLog, permit: DeletionPermit): Promise<TrimPoint> {
+  const retry = permit.createRetryContext();
+  for (let likelyLength = 0; ;) {
+    const options = { timeoutMs: Math.ceil(retry.nextTimeoutMs()), signal: retry.signal };
+    const [last, entry] = await Promise.all([
+      log.findFurthest(options, likelyLength),
+      log.trimPoints.getEntry(TRIM_POINT_KEY, options),
+    ]);
+    const end = last?.end ?? 0;
+    const isEmpty = last === undefined || last.isMark;
+    const stored = toTrimPoint(last && entry?.value);
+    const trimPoint = isEmpty ? stored : movePastMark(stored, end);
+    const [mark, moved] = [encodeMark(last, log.connection.stamp()), jsonCodec.encode(trimPoint)];
+    const items = [
+      log.item(formatCommitKey(end), ABSENT, isEmpty ? undefined : { kind: 'put', value: mark }),
+      log.item(SNAPSHOT_KEY, NO_BYTES, DELETE_WRITE),
+      log.item(
+        TRIM_POINT_KEY,
+        expectVersion(entry?.version),
+        last ? (isEmpty ? undefined : { kind: 'put', value: moved }) : DELETE_WRITE,
+      ),
+      ...(last ? cutOffCommits(log, last) : []),
     ];
-    if (last)
-      checks.push({ key: log.storedKeyAt(last.start), expect: expectVersion(last.version), write });
-    const { kind } = await permit.commit([...checks, ...items]);
-    this.#hasWritten ||= kind === 'committed';
-    if (kind === 'committed') return true;
-    const current = await permit.request((retry) => log.findLast(optionsOf(retry)));
-    if (current === undefined || !this.#isTarget(current)) return false;
-    throw this.#createInUseError();
-  }
-
-  #createInUseError(): KvError {
-    const message = `The stream ${JSON.stringify(this.log.name)} has changed during its deletion. Its writers must stop first.`;
-    return new KvError('REFUSED', message, { advice: 'Nothing was deleted. Delete it again.' });
-  }
-
-  #isTarget(commit: Commit): boolean {
-    const target = this.#target?.last;
-    return target !== undefined && !isLaterLife(commit, target);
+    if ((await permit.commit(items)).kind === 'committed') return trimPoint;
+    // A scan may not show a transaction's commit yet.
+    likelyLength = end + 1;
+    await retry.backOff();
   }
 }
 
-function optionsOf(retry: RetryContext): TransactionOptions {
-  return { timeoutMs: Math.ceil(retry.nextTimeoutMs()), signal: retry.signal };
+function movePastMark({ cleared, deletions }: TrimPoint, position: number): TrimPoint {
+  const first = position + 1;
+  return { oldest: first, start: position, cleared, first, deletions: deletions + 1 };
 }
 
-/** Returns a transaction's write that has no condition. */
-function blindWrite<V>(kv: Kv<V>, key: Key, write: ItemWrite): TransactionItem {
-  return { key: viewOf(kv).storedKey(key), expect: NO_BYTES, write };
+/**
+ * Empties the key of position 0, from which a read would otherwise reach the deleted events. Also
+ * checks that `last` is unchanged: then no trim can have freed the key after it.
+ */
+function cutOffCommits(log: CommitLog, { start, version }: Commit): TransactionItem[] {
+  const [firstKey, isUnchanged] = [formatCommitKey(0), expectVersion(version)];
+  const empty = { kind: 'put', value: PLACEHOLDER } as const;
+  if (start === 0) return [log.item(firstKey, isUnchanged, empty)];
+  return [log.item(firstKey, NO_BYTES, empty), log.item(formatCommitKey(start), isUnchanged)];
 }
 
-function listKeys<V>(permit: DeletionPermit, kv: Kv<V>, range: ScanOptions) {
-  return permit.request(async (retry) => {
-    const entries = [];
-    for await (const entry of kv.scan({ ...range, ...optionsOf(retry), keysOnly: true }))
-      entries.push(entry);
-    return entries;
-  });
+async function removeEvents(
+  log: CommitLog,
+  trimPoint: TrimPoint,
+  signal: AbortSignal | undefined,
+): Promise<void> {
+  // Scans must show the mark before the commit that it follows is gone.
+  await log.findLast({ signal }, trimPoint.first);
+  await Promise.all([
+    removeCommits(log, trimPoint, signal),
+    log.keys.deletePrefix(ARCHIVE_PREFIX, { signal }),
+  ]);
 }

@@ -2,8 +2,10 @@
 
 import { compareVersions } from '../../../core/records/version.js';
 import { StreamTrimmedError, type StreamEvent } from '../../api/types/streams.js';
-import { TRIM_POINT_KEY, type CommitLog } from './commit-log.js';
+import type { CommitLog } from './commit-log.js';
 import type { Commit } from './commit.js';
+import { createPurgedError, createRemovedError, findTrimPointOf } from './errors.js';
+import { toTrimPoint, TRIM_POINT_KEY } from './trim-point.js';
 
 /** The events that a reader needs of one commit, which may be none. */
 export interface EventBatch {
@@ -25,9 +27,15 @@ export async function* readForward(
   // Scan one more commit, because the first may end before `from`.
   const options = { limit: limit && Math.min(limit + 1, Number.MAX_SAFE_INTEGER), signal };
   // The trim point is read only if the scan meets a trimmed commit.
-  for (let position = from ?? 0, hasDelivered = false; ;) {
+  let trimPoint = toTrimPoint(undefined);
+  for (let hasDelivered = false, wasPurged = false; ;) {
     try {
-      for await (const commit of await log.scanFrom(position, options)) {
+      const position = from ?? trimPoint.oldest;
+      const commits =
+        position > 0 && position === trimPoint.first
+          ? scanFromMark(log, position, options)
+          : await log.scanFrom(position, options);
+      for await (const commit of commits) {
         const events = listEvents(commit, position);
         hasDelivered ||= events.length > 0;
         yield { commit, events };
@@ -35,34 +43,32 @@ export async function* readForward(
       return;
     } catch (error) {
       // Without `from`, the read may start at any event that was the oldest during the call.
-      if (!(error instanceof StreamTrimmedError) || from !== undefined || hasDelivered) throw error;
-      position = error.oldest;
+      const next = findTrimPointOf(error);
+      if (next === undefined || from !== undefined || hasDelivered) throw error;
+      // No stream is purged twice within one call.
+      if (next.oldest === 0 && wasPurged) throw error;
+      wasPurged ||= next.oldest === 0;
+      trimPoint = next;
     }
   }
 }
 
-export async function* readBackward(
+/** Scans from the mark before `first`. Without that mark, a purge may have freed the positions. */
+async function* scanFromMark(
   log: CommitLog,
-  { from, limit, signal }: ReadRange,
-): AsyncGenerator<EventBatch> {
-  const trimPoint = await log.trimPoints.getEntry(TRIM_POINT_KEY, { signal });
-  let oldest = trimPoint?.value.oldest ?? 0;
-  if (from !== undefined && from < oldest)
-    throw new StreamTrimmedError('from', log.name, from, oldest);
-  for await (const commit of log.scanBackward(from, { limit, signal })) {
-    // A commit that is newer than the trim point may belong to the stream's next life, to which
-    // that trim point does not apply.
-    if (
-      trimPoint &&
-      commit.start <= oldest &&
-      compareVersions(commit.appended, trimPoint.version) > 0
-    )
-      ({ oldest } = await log.readTrimPoint({ signal }));
-    const events = listEvents(commit, Math.max(oldest, commit.oldest));
-    const needed = events.filter(({ position }) => position <= (from ?? Infinity));
-    yield { commit, events: needed.reverse() };
-    if (commit.start <= oldest) return;
+  first: number,
+  options: Omit<ReadRange, 'from'>,
+): AsyncGenerator<Commit> {
+  for await (const commit of log.scanForward(first - 1, first, options)) {
+    const isMarkMissing = commit.start < first && !commit.isMark;
+    if (isMarkMissing && (await log.readTrimPoint({ signal: options.signal })).oldest < first)
+      throw createPurgedError(log.name);
+    yield commit;
   }
+}
+
+export function readBackward(log: CommitLog, range: ReadRange): AsyncGenerator<EventBatch> {
+  return readDown(log, range, /* before */ undefined);
 }
 
 /** Like `readBackward` from `before - 1`, but yields nothing if that event is trimmed. */
@@ -72,9 +78,44 @@ export async function* readBefore(
   range: ReadRange,
 ): AsyncGenerator<EventBatch> {
   try {
-    if (before > 0) yield* readBackward(log, { ...range, from: before - 1 });
+    yield* readDown(log, { ...range, from: before - 1 }, before);
   } catch (error) {
     if (!(error instanceof StreamTrimmedError)) throw error;
+  }
+}
+
+async function* readDown(
+  log: CommitLog,
+  { from, limit, signal }: ReadRange,
+  before: number | undefined,
+): AsyncGenerator<EventBatch> {
+  const entry = await log.trimPoints.getEntry(TRIM_POINT_KEY, { signal });
+  let trimPoint = toTrimPoint(entry?.value);
+  // The caller has paged down to the stream's first event.
+  if (before === trimPoint.first) return;
+  if (from !== undefined && from < trimPoint.oldest)
+    throw createRemovedError(
+      before === undefined ? 'from' : 'before',
+      log.name,
+      before ?? from,
+      trimPoint,
+    );
+  for await (const commit of log.scanBackward(from, { limit, signal })) {
+    // A commit that is newer than the trim point may belong to the stream's next life, to which
+    // that trim point does not apply.
+    if (
+      entry &&
+      commit.start < trimPoint.oldest &&
+      compareVersions(commit.appended, entry.version) > 0
+    )
+      trimPoint = await log.readTrimPoint({ signal, consistency: 'LINEARIZABLE' });
+    const { oldest, start } = trimPoint;
+    if (commit.end < start)
+      throw log.createDamageError(`is trimmed up to ${oldest}, beyond its end`);
+    const events = listEvents(commit, Math.max(oldest, commit.oldest));
+    const needed = events.filter(({ position }) => position <= (from ?? Infinity));
+    yield { commit, events: needed.reverse() };
+    if (commit.start <= oldest || (commit.isMark && (from ?? Infinity) >= commit.end)) return;
   }
 }
 

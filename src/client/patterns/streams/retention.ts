@@ -1,49 +1,33 @@
-// Implements `stream.trim` and `stream.redact`.
+// Implements `stream.trim`, and the removal of commits that a deletion shares with it.
 
-import { invalidArgument } from '../../../core/errors.js';
+import { invalidArgument, KvError } from '../../../core/errors.js';
 import { checkInteger } from '../../api/checks.js';
 import { toPartialFailure } from '../../api/failures.js';
 import type { BatchOperation, BatchResult } from '../../api/types/options.js';
-import {
-  StreamTrimmedError,
-  type StreamSnapshot,
-  type Trimmed,
-  type TrimOptions,
-} from '../../api/types/streams.js';
+import type { Trimmed, TrimOptions } from '../../api/types/streams.js';
 import { DEFAULT_PAGE_SIZE } from '../../keys/bulk/scan.js';
 import { formatSortable } from '../pattern-context.js';
-import {
-  TRIM_POINT_KEY,
-  SNAPSHOT_KEY,
-  UNTRIMMED,
-  type CommitLog,
-  type TrimPoint,
-} from './commit-log.js';
-import {
-  decodeCommit,
-  encodeRedacted,
-  encodeTrimmed,
-  KEY_HOLD_MS,
-  PLACEHOLDER,
-  type Commit,
-} from './commit.js';
+import type { CommitLog } from './commit-log.js';
+import { decodeCommit, encodeTrimmed, KEY_HOLD_MS, PLACEHOLDER } from './commit.js';
+import { toTrimPoint, TRIM_POINT_KEY, type StoredTrimPoint, type TrimPoint } from './trim-point.js';
 
 type Write = BatchOperation<Uint8Array>;
 
 const RULES = ['keepLast', 'before', 'olderThanMs'] as const;
 
 /**
- * First moves the trim point, so that readers can tell the gap from a deletion. Then removes the
+ * First moves the trim point, which explains the gap to readers. Then removes the
  * events, including any that an interrupted trim has left.
  */
-export async function trimStream(log: CommitLog, options: TrimOptions): Promise<Trimmed> {
+export async function trimStream(unbounded: CommitLog, options: TrimOptions): Promise<Trimmed> {
   const [rule, ...others] = RULES.filter((name) => options[name] !== undefined);
   if (rule === undefined || others.length > 0)
     throw invalidArgument('options', 'must have exactly one of keepLast, before and olderThanMs');
   const amount = checkInteger(rule, options[rule] as number, 0, Number.MAX_SAFE_INTEGER);
   const { signal } = options;
+  const log = await unbounded.withLatestWriteTime(signal);
   let trimPoint = await log.readTrimPoint({ signal });
-  const last = await log.findLastValid({ signal }, options.before);
+  const last = await log.findEnd({ signal }, options.before);
   const length = last?.end ?? 0;
   // The position of the oldest event to keep. The first formula is that of `keepLast`.
   let oldest = length - amount;
@@ -51,18 +35,22 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
   if (rule === 'olderThanMs')
     oldest = await findFirstRecent(log, trimPoint, amount, length, signal);
   let removed = 0;
-  if (last && oldest > trimPoint.oldest) {
+  // A deleted stream has no events, and a purge may be removing its trim point.
+  if (last && !last.isMark && oldest > trimPoint.oldest) {
     const holder = oldest >= last.start ? last : await log.findAt(oldest, { signal });
     const start = holder?.start ?? oldest;
-    const move = (stored = UNTRIMMED): TrimPoint => {
-      removed = Math.max(oldest - stored.oldest, 0);
-      return removed === 0 ? stored : { oldest, start, cleared: stored.cleared };
+    const move = (stored: StoredTrimPoint | undefined): StoredTrimPoint | undefined => {
+      const current = toTrimPoint(stored);
+      removed = Math.max(oldest - current.oldest, 0);
+      if (removed > 0 && current.awaitsSnapshot) throw createNoSnapshotError(log.name);
+      return removed === 0 ? stored : { ...current, oldest, start };
     };
-    trimPoint = (await log.trimPoints.atomic(TRIM_POINT_KEY, move, { signal })).value as TrimPoint;
+    trimPoint = toTrimPoint((await log.trimPoints.atomic(TRIM_POINT_KEY, move, { signal })).value);
   }
   try {
-    if (trimPoint.cleared < trimPoint.start) await removeCommits(log, trimPoint, signal);
-    if (trimPoint.start < trimPoint.oldest) await trimFirstCommit(log, trimPoint, signal);
+    await removeCommits(log, trimPoint, signal);
+    if (Math.max(trimPoint.start, trimPoint.first) < trimPoint.oldest)
+      await trimFirstCommit(log, trimPoint, signal);
   } catch (error) {
     throw toPartialFailure(
       error,
@@ -70,6 +58,11 @@ export async function trimStream(log: CommitLog, options: TrimOptions): Promise<
     );
   }
   return { removed, oldest: trimPoint.oldest };
+}
+
+function createNoSnapshotError(stream: string): KvError {
+  const message = `A redaction has deleted the snapshot of the stream ${JSON.stringify(stream)}, so a trim would lose the state of its events. Nothing was trimmed.`;
+  return new KvError('REFUSED', message, { advice: 'Call saveSnapshot, and trim again.' });
 }
 
 /** Returns the position of the first event that is at most `ageMs` old, or else `length`. */
@@ -97,11 +90,12 @@ async function findFirstRecent(
  * A commit that is followed by an absent key looks like the end of the stream. So all keys of one
  * batch first become permanent placeholders, and only then are deleted or given their expiry.
  */
-async function removeCommits(
+export async function removeCommits(
   log: CommitLog,
   { cleared, start }: TrimPoint,
   signal: AbortSignal | undefined,
 ): Promise<void> {
+  if (cleared >= start) return;
   const placeholders: Write[] = cleared === 0 ? [putPlaceholder(formatSortable(0))] : [];
   const removals: Write[] = [];
   const flush = async (): Promise<void> => {
@@ -110,7 +104,10 @@ async function removeCommits(
   };
   // Position 0 is left out, because its placeholder stays.
   const range = { gte: formatSortable(cleared || 1), lt: formatSortable(start), signal };
-  for await (const { keyText: key, version } of log.commits.scan({ ...range, keysOnly: true })) {
+  for await (const entry of log.commits.scan({ ...range, keysOnly: true })) {
+    const { keyText: key, version, expiresAtMs } = entry;
+    // An earlier call has given this placeholder its expiry.
+    if (expiresAtMs !== undefined) continue;
     const isRecent = log.connection.stamp().wallMs < version.wallMs + KEY_HOLD_MS;
     removals.push(isRecent ? putPlaceholder(key, KEY_HOLD_MS) : { type: 'delete', key });
     if (placeholders.push(putPlaceholder(key)) === DEFAULT_PAGE_SIZE) await flush();
@@ -118,7 +115,7 @@ async function removeCommits(
   await flush();
   await log.trimPoints.atomic(
     TRIM_POINT_KEY,
-    (trimPoint) => trimPoint && { ...trimPoint, cleared: Math.max(trimPoint.cleared, start) },
+    (trimPoint) => trimPoint && { ...trimPoint, cleared: Math.max(trimPoint.cleared ?? 0, start) },
     { signal },
   );
 }
@@ -160,39 +157,4 @@ async function trimFirstCommit(
     const options = { expect: { version: commit.version }, signal };
     if ((await log.commits.cas(formatSortable(start), options, value)).swapped) return;
   }
-}
-
-/**
- * Replaces the event at `position`. A stored snapshot that includes the event may contain its data,
- * so it is deleted. If the caller passes a `cleaned` snapshot, that is stored instead.
- */
-export async function redactEvent(
-  log: CommitLog,
-  position: number,
-  event: unknown,
-  cleaned: StreamSnapshot<unknown> | undefined,
-): Promise<void> {
-  const found = await log.findAt(position);
-  await log.commits.transaction(async (tx) => {
-    const key = formatSortable(found?.start ?? position);
-    const [{ oldest } = UNTRIMMED, snapshot, value] = await Promise.all([
-      tx.in(log.trimPoints).get(TRIM_POINT_KEY),
-      tx.in(log.snapshots).get(SNAPSHOT_KEY),
-      tx.get(key),
-    ]);
-    if (position < oldest) throw new StreamTrimmedError('position', log.name, position, oldest);
-    if (found === undefined || value === undefined || position >= found.end) {
-      const stream = JSON.stringify(log.name);
-      throw invalidArgument('position', `the stream ${stream} has no event at ${position}`);
-    }
-    const commit = decodeCommit(log.name, found.start, {
-      value,
-      version: found.appended,
-    }) as Commit;
-    tx.put(key, encodeRedacted(commit, position, event));
-    if (cleaned && cleaned.length < oldest)
-      throw new StreamTrimmedError('snapshot', log.name, cleaned.length, oldest);
-    if (cleaned) tx.in(log.snapshots).put(SNAPSHOT_KEY, cleaned);
-    else if (snapshot && snapshot.length > position) tx.in(log.snapshots).delete(SNAPSHOT_KEY);
-  });
 }

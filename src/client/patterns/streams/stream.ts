@@ -36,10 +36,11 @@ import { Append } from './append.js';
 import { CommitLog, SNAPSHOT_KEY } from './commit-log.js';
 import { startConsumer } from './consumers/consumer.js';
 import { continueAt, createCursorFormatter, parseCursor, type Cursor } from './cursor.js';
-import { Deletion } from './deletion.js';
+import { deleteStream } from './deletion.js';
 import { EventCodec } from './event-codec.js';
 import { readBackward, readBefore, readForward } from './read.js';
-import { redactEvent, trimStream } from './retention.js';
+import { trimStream } from './retention.js';
+import { redactEvent, saveSnapshot } from './snapshots.js';
 import { StreamScope } from './stream-scope.js';
 import { watchEvents } from './watch.js';
 import { checkOutsideCallback } from '../../api/running-callback.js';
@@ -100,7 +101,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
 
   async length(extra?: unknown): Promise<number> {
     checkNoExtra('stream.length', extra);
-    return (await this.#connection.call(() => this.#log.findLastValid()))?.end ?? 0;
+    return (await this.#connection.call(() => this.#log.findEnd()))?.end ?? 0;
   }
 
   async *read(options: StreamReadOptions = {}, extra?: unknown): AsyncGenerator<StreamEvent<E>> {
@@ -176,10 +177,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
       options.snapshot === undefined
         ? undefined
         : this.#copySnapshot('stream.redact', options.snapshot);
-    await this.#connection.call(async () => {
-      if (snapshot) await this.#checkSnapshotLength(snapshot);
-      await redactEvent(this.#log, position, event, snapshot);
-    });
+    await this.#connection.call(() => redactEvent(this.#log, position, event, snapshot));
   }
 
   async delete(
@@ -190,7 +188,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     checkOutsideCallback('stream.delete');
     checkOptions('stream.delete', DELETE_OPTIONS, options);
     try {
-      await this.#connection.call(() => new Deletion(this.#log).run(options.signal));
+      await this.#connection.call(() => deleteStream(this.#log, options.signal));
     } catch (error) {
       const isCancelled = error instanceof KvError && error.code === 'CANCELLED';
       if (!isCancelled || options.signal?.aborted !== true) throw error;
@@ -212,12 +210,7 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     checkNoExtra('stream.saveSnapshot', extra);
     checkOutsideCallback('stream.saveSnapshot');
     const copy = this.#copySnapshot('stream.saveSnapshot', snapshot);
-    await this.#connection.call(async () => {
-      await this.#checkSnapshotLength(copy);
-      await this.#log.snapshots.atomic(SNAPSHOT_KEY, (stored) =>
-        stored !== undefined && stored.length > copy.length ? stored : copy,
-      );
-    });
+    await this.#connection.call(() => saveSnapshot(this.#log, copy));
   }
 
   async loadSnapshot(extra?: unknown): Promise<StreamSnapshot<S> | undefined> {
@@ -235,10 +228,6 @@ export class EventStream<E, S, V> implements Stream<E, S, V> {
     checkNames(method, SNAPSHOT_FIELDS, snapshot);
     const { state } = cloneJson({ state: snapshot.state });
     return { state, length: snapshot.length };
-  }
-
-  async #checkSnapshotLength({ length }: StreamSnapshot<S>): Promise<void> {
-    checkInteger('length', length, 0, (await this.#log.findLastValid({}, length))?.end ?? 0);
   }
 
   #createAppend(events: readonly E[], options: AppendOptions): Append {
@@ -261,8 +250,10 @@ function parseCursorOption({ cursor, from, before }: StreamReadOptions): Cursor 
  * this returns a copy of the error that names `option` instead, or no option.
  */
 function renameErrorField(error: unknown, option: string | undefined): unknown {
-  if (!(error instanceof StreamReplacedError) || error.field !== 'from') return error;
-  return new StreamReplacedError(option, error.message.slice('from: '.length), error.advice);
+  if (!(error instanceof StreamReplacedError)) return error;
+  const { field, message, advice } = error;
+  if (field !== 'from' && !(field === 'before' && option)) return error;
+  return new StreamReplacedError(option, message.slice(`${field}: `.length), advice);
 }
 
 function checkPosition(field: string, position: number | undefined): void {

@@ -3,11 +3,12 @@
 
 import { KvError } from '../../../core/errors.js';
 import { compareVersions } from '../../../core/records/version.js';
-import { StreamTrimmedError } from '../../api/types/streams.js';
+import { StreamReplacedError } from '../../api/types/streams.js';
 import type { Change } from '../../api/types/watches.js';
 import { formatSortable } from '../pattern-context.js';
 import type { CommitLog } from './commit-log.js';
 import { isLaterLife, type Commit } from './commit.js';
+import { findTrimPointOf } from './errors.js';
 import { listEvents, type EventBatch } from './read.js';
 
 /** The pause after a retryable error. */
@@ -23,20 +24,21 @@ export async function* watchEvents(
   const { connection } = log;
   /**
    * The position of the next event. Without `from`, it is undefined until the first scan: a trim
-   * before then is no error, and only moves the start.
+   * or deletion before then is no error, and only moves the start.
    */
   let next = from;
   /**
    * The last commit read. As long as it is unchanged, the stream has not been rolled back by a
-   * restore or a deletion.
+   * restore or a purge.
    */
   let last: Commit | undefined;
-  /** The oldest position, if a scan has found earlier ones trimmed. */
-  let oldest: number | undefined;
   for (;;) {
     try {
-      let position = await log.resolveFrom(next ?? oldest, { signal });
+      let position = await log.resolveFrom(next, { signal });
       if (next === undefined || last === undefined) last = await log.findAt(position, { signal });
+      // A purge before `last` was found would have moved the oldest position back to 0.
+      const isUnconfirmed = next === undefined && position > 0 && !last?.isMark;
+      if (isUnconfirmed && (await log.resolveFrom(undefined, { signal })) < position) continue;
       // An empty batch lets the caller check its cursor without waiting for the next event.
       if (last) yield { commit: last, events: [] };
       const range = { gte: formatSortable(last?.start ?? position), keysOnly: true, signal };
@@ -46,7 +48,7 @@ export async function* watchEvents(
         let rollbackCheckedAtMs = connection.nowMs();
         // At first, `position` may be inside a commit. The scan must then start with that commit.
         const start = last && position < last.end ? last.start : position;
-        for await (const commit of log.scanForward(start, position, { signal }, last?.life)) {
+        for await (const commit of log.scanForward(start, position, { signal })) {
           // The stream may also be rolled back while the caller is consuming a long scan.
           if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS) {
             await log.throwIfRolledBack(last, position, signal);
@@ -61,8 +63,11 @@ export async function* watchEvents(
         next = position;
       }
     } catch (error) {
-      if (error instanceof StreamTrimmedError && next === undefined) {
-        ({ oldest } = error);
+      if (findTrimPointOf(error) && next === undefined) continue;
+      // A watch that still waits for the first event after a deletion is not affected by a purge.
+      const isWaiting = from === undefined && last?.isMark && error instanceof StreamReplacedError;
+      if (isWaiting && (await log.resolveFrom(undefined, { signal })) < (last as Commit).end) {
+        next = undefined;
         continue;
       }
       if (!(error instanceof KvError && error.retryable) || connection.closingSignal.aborted)

@@ -437,6 +437,11 @@ export class CallGroup<T = unknown, R = unknown> {
     const timeoutMs = this.retry.nextTimeoutMs();
     const callTimeoutMs = plan.timeoutMs;
     const writePlan = { ...plan, timeoutMs, callTimeoutMs, skipsKeyOrder: true, latestWallMs };
+    // A call may have a limit of its own, after which it times out.
+    for (const { retry } of writers) {
+      const limitMs = retry.plan.latestWallMs ?? Infinity;
+      if (limitMs < (writePlan.latestWallMs ?? Infinity)) writePlan.latestWallMs = limitMs;
+    }
     this.#write = createRequest(writePlan, result);
     for (const call of writers) call.write = this.#write;
     this.#write.submit();

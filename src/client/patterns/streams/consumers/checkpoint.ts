@@ -1,6 +1,6 @@
-// A *checkpoint* is the stored position of one consumer in one stream. A stream can be deleted and
-// created again, so a checkpoint names the life that its position belongs to. ../README.md explains
-// the rules. In this file, `last` is the stream's last commit.
+// A *checkpoint* is the stored position of one consumer in one stream. After a purge, a stream
+// starts at 0 again, so a checkpoint names the life that its position belongs to. ../README.md
+// explains the rules. In this file, `last` is the stream's last commit.
 
 import { toLatin1 } from '../../../../core/bytes.js';
 import { compareVersions, type Version } from '../../../../core/records/version.js';
@@ -14,6 +14,8 @@ import { enqueue } from '../../../transactions/coalescing/key-queues.js';
 import { runLinearizable } from '../../../transactions/coalescing/retry-context.js';
 import type { CommitLog } from '../commit-log.js';
 import { isLaterLife, type Commit } from '../commit.js';
+import { findTrimPointOf } from '../errors.js';
+import type { TrimPoint } from '../trim-point.js';
 
 export interface Checkpoint {
   /** The position of the next event to deliver. */
@@ -24,8 +26,12 @@ export interface Checkpoint {
   readonly id?: string | undefined;
   /** A random id of the acquisition of the consumer's lock under which the position last moved. */
   readonly activation?: string | undefined;
-  /** How many events were trimmed before they could be delivered. */
+  /** How many events were trimmed or deleted before they could be delivered. */
   readonly missed?: number | undefined;
+  /** How many marks of deletions lie before the position. */
+  readonly deletions?: number | undefined;
+  /** Set while `kvctl restore` is writing the stream's keys. Nothing is delivered meanwhile. */
+  readonly restoring?: true | undefined;
   /** Set while the event at `position` is failing. */
   readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
 }
@@ -78,20 +84,20 @@ export function fitsCheckpoint(last: Commit | undefined, stored: Checkpoint): bo
   return last.end > stored.position || (last.end === stored.position && !stored.failure);
 }
 
-/**
- * Whether `last` is *orphaned* (the commits before it are gone without a trim), and the consumer
- * has not read the missing events. A running restore may be about to bring those events back. So
- * the consumer must wait until the next append repairs the stream, by trimming it up to `last`.
- */
-export function mustWaitAtOrphan(last: Commit, stored: Checkpoint | undefined): boolean {
-  if (!last.isOrphaned) return false;
-  if (stored === undefined || stored.position < last.start) return true;
-  return stored.life !== undefined && isLaterLife(last, stored);
+/** Moves a checkpoint up to `position`. It counts the events between as missed, but not the marks. */
+export function skipTo(position: number, checkpoint: Checkpoint, trimPoint: TrimPoint): Checkpoint {
+  if (position <= checkpoint.position) return checkpoint;
+  const { first, deletions } = trimPoint;
+  const marks =
+    checkpoint.position < first ? Math.max(deletions - (checkpoint.deletions ?? 0), 1) : 0;
+  const count = Math.max(position - checkpoint.position - marks, 0);
+  const missed = (checkpoint.missed ?? 0) + count || undefined;
+  return { ...checkpoint, position, missed, deletions: deletions || undefined, failure: undefined };
 }
 
 /**
  * Returns the checkpoint for the life of `last`, which is `stored` itself if that needs no change.
- * A new checkpoint skips the commits up to the version `startsAfter`.
+ * A new checkpoint skips the deleted events, and the commits up to the version `startsAfter`.
  *
  * If `stored` exists, `last` must satisfy {@link fitsCheckpoint} or have been read after `stored`.
  */
@@ -106,8 +112,10 @@ export async function resolveCheckpoint(
   const life = last.life || (await readFirstLife(log, last, signal));
   const id = log.connection.randomId();
   if (stored && stored.life === undefined) return { ...stored, life, id };
-  const position = startsAfter ? await findFirstAfter(log, last, startsAfter, signal) : 0;
-  return { position, life, id };
+  const start = startsAfter ? await findFirstAfter(log, last, startsAfter, signal) : 0;
+  if (last.start === 0) return { position: start, life, id };
+  const { first, deletions } = await log.readTrimPoint({ signal, consistency: 'LINEARIZABLE' });
+  return { position: Math.max(start, first), life, id, deletions: deletions || undefined };
 }
 
 /**
@@ -136,10 +144,17 @@ async function findFirstAfter(
   version: Version,
   signal: AbortSignal | undefined,
 ): Promise<number> {
-  const isEarlier = ({ appended }: Commit) => compareVersions(appended, version) <= 0;
+  // No event before a mark is left.
+  const isEarlier = ({ appended, isMark }: Commit) =>
+    isMark || compareVersions(appended, version) <= 0;
   if (isEarlier(last)) return last.end;
   if (last.start === 0) return 0;
-  for await (const commit of log.scanBackward(last.start, { signal }))
-    if (isEarlier(commit)) return commit.end;
+  try {
+    for await (const commit of log.scanBackward(last.start, { signal }))
+      if (isEarlier(commit)) return commit.end;
+  } catch (error) {
+    // A trim or a deletion has overtaken the scan.
+    if (!findTrimPointOf(error)) throw error;
+  }
   return 0;
 }

@@ -1,5 +1,5 @@
 // What a consumer stores. Its checkpoints (its position in each stream) are among the keys of their
-// streams, so that deleting a stream deletes them too. Its own keys are under `consumer/NAME/#`:
+// streams, so that they are backed up and purged together. Its own keys are under `consumer/NAME/#`:
 //
 // - A registration and a lock for each *scope* (one stream, or a prefix) that it consumes.
 // - `start`: where the consumer began at its very first start.

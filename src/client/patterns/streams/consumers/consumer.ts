@@ -262,7 +262,7 @@ class ConsumerInstance<E, V> implements Consumer {
         if (change.type === 'put') {
           const stream = scope.findStreamOfCommit(change.key);
           if (stream === undefined) continue;
-          // A commit at position 0 begins a new life, so the old life's backoff no longer applies.
+          // A deletion and a new life both write position 0, and end the backoff of an old event.
           if (change.keyText.endsWith(formatSortable(0))) scheduler.retryNow(stream);
           scheduler.schedule(stream);
         } else if (change.type === 'resolved' && !isResolvedPastStart) {

@@ -4,13 +4,13 @@
 // - `apply` runs in the transaction that moves the checkpoint, so each event takes effect once.
 // - `handle` runs before the checkpoint is moved, so it may get an event again.
 //
-// Another instance may move the checkpoint at any time, and the stream may be deleted and created
-// again. So every write checks that the checkpoint is still the one that this delivery has read.
+// Another instance may move the checkpoint at any time, and the stream may be purged or
+// restored. So every write checks that the checkpoint is still the one that this delivery has read.
 //
 // A delivery results in `done`, in `more` if the stream needs another delivery, or in a failure.
 
 import { KvError } from '../../../../core/errors.js';
-import { compareVersions, type Version } from '../../../../core/records/version.js';
+import type { Version } from '../../../../core/records/version.js';
 import { cloneJson } from '../../../api/entry.js';
 import { isResponseToAbort } from '../../../api/error-warnings.js';
 import { RunningCallback } from '../../../api/running-callback.js';
@@ -26,14 +26,15 @@ import type { TransactionContext } from '../../../api/types/transactions.js';
 import { CallbackContext } from '../../../transactions/callback/context.js';
 import { formatSortable } from '../../pattern-context.js';
 import type { CommitLog } from '../commit-log.js';
-import { isLaterLife, type Commit } from '../commit.js';
+import { isLaterLife, isSameCommit, type Commit } from '../commit.js';
+import { findTrimPointOf } from '../errors.js';
 import type { EventCodec } from '../event-codec.js';
 import { listEvents } from '../read.js';
 import {
   fitsCheckpoint,
-  mustWaitAtOrphan,
   moveCheckpoint,
   resolveCheckpoint,
+  skipTo,
   type Checkpoint,
 } from './checkpoint.js';
 import { isForbidden, type ConsumerKeys } from './consumer-keys.js';
@@ -103,7 +104,7 @@ export class Delivery<E, V> {
   /** Never rejects. */
   async run(): Promise<DeliveryResult> {
     try {
-      return await this.#deliver().catch((error: unknown) => this.#skipIfTrimmed(error));
+      return await this.#deliver().catch((error: unknown) => this.#skipIfRemoved(error));
     } catch (error) {
       if (this.context.signal.aborted) return 'done';
       await this.#recordFailure(error);
@@ -133,22 +134,28 @@ export class Delivery<E, V> {
   async #begin(): Promise<Commit | DeliveryResult> {
     const { keys, lockSessionId, startsAfter, signal } = this.context;
     const read = { consistency: 'LINEARIZABLE', signal } as const;
-    const finding = this.log.findLastValid({ signal });
+    const finding = this.log.findEnd({ signal });
     // Avoid an unhandled rejection. The error is thrown below, once the position is known.
     finding.catch(() => undefined);
     const entry = await this.#checkpoints.getEntry(keys.checkpointKey, read);
     const stored = (this.#stored = entry?.value);
+    // The restore shows in the checkpoint's failure. The backoff polls for its end.
+    if (stored?.restoring) return 'failed';
     this.#version = entry?.version;
     this.#startAt(stored ?? { position: 0 });
     let last = await finding;
     // The two reads were concurrent, so the commit may be older than the checkpoint.
     if (stored && !fitsCheckpoint(last, stored))
-      last = await this.log.findLastValid({ signal }, stored.position);
-    // The stream has been deleted, so delete any checkpoint that is left.
+      last = await this.log.findEnd({ signal }, stored.position);
+    // The stream's keys have been deleted, so delete any checkpoint that is left.
     if (last === undefined) return !stored || (await this.#replace(undefined)) ? 'done' : 'more';
-    // Events before the last commit are missing, and a running restore may bring them back.
-    if (mustWaitAtOrphan(last, stored)) return 'done';
+    // A consumer that has not begun a deleted stream stores nothing in it.
+    if (last.isMark && !stored) return 'done';
     const checkpoint = await resolveCheckpoint(this.log, stored, last, startsAfter, signal);
+    // A new checkpoint lies after `last` if the stream has just been deleted.
+    const isAhead = checkpoint !== stored && checkpoint.position > last.end;
+    if (isAhead && (await this.log.findEnd({ signal }, checkpoint.position))?.end !== last.end)
+      return 'more';
     // A new position is derived from `last`, so make sure that `last` has not been deleted.
     if (checkpoint.position !== this.#position && !(await this.#reread(last))) return 'more';
     this.#startAt(checkpoint);
@@ -169,10 +176,10 @@ export class Delivery<E, V> {
    * Reads a commit again at LINEARIZABLE, because a scan can still show it after its deletion.
    * Returns undefined if it is gone.
    */
-  async #reread({ start, appended }: Commit): Promise<Commit | undefined> {
+  async #reread(commit: Commit): Promise<Commit | undefined> {
     const read = { consistency: 'LINEARIZABLE', signal: this.context.signal } as const;
-    const reread = await this.log.get(start, read);
-    return reread && compareVersions(reread.appended, appended) === 0 ? reread : undefined;
+    const reread = await this.log.get(commit.start, read);
+    return reread && isSameCommit(reread, commit) ? reread : undefined;
   }
 
   #startAt({ position, life, id }: Checkpoint): void {
@@ -183,7 +190,7 @@ export class Delivery<E, V> {
 
   /** Returns undefined if the life of the checkpoint has ended. */
   async #findLastOfLife(): Promise<Commit | undefined> {
-    const last = await this.log.findLastValid({ signal: this.context.signal });
+    const last = await this.log.findLast({ signal: this.context.signal });
     return last && !isLaterLife(last, { life: this.#life }) ? last : undefined;
   }
 
@@ -333,19 +340,25 @@ export class Delivery<E, V> {
   }
 
   /**
-   * If the next events were trimmed, reports the gap and moves the checkpoint past it. The report
-   * comes first, so that a crash cannot hide the gap. Rethrows any other error.
+   * If the next events were trimmed or deleted, reports the gap and moves the checkpoint past it.
+   * The report comes first, so that a crash cannot hide the gap. Rethrows any other error.
    */
-  async #skipIfTrimmed(error: unknown): Promise<DeliveryResult> {
+  async #skipIfRemoved(error: unknown): Promise<DeliveryResult> {
     const stream = this.log.name;
     const position = this.#position;
-    const isOwnGap = error instanceof StreamTrimmedError && error.stream === stream;
-    if (!isOwnGap || error.position !== position) throw error;
-    this.context.report(error, { stream, position });
-    await this.#update((checkpoint) => ({
-      ...this.#moveTo(error.oldest, checkpoint),
-      missed: (checkpoint.missed ?? 0) + error.oldest - position,
-    }));
+    const checkpoint = this.#stored;
+    const trimPoint = findTrimPointOf(error);
+    if (!trimPoint || error === this.#handlerError || position === undefined) throw error;
+    const { oldest } = trimPoint;
+    if (!this.#isCurrent(checkpoint)) return 'more';
+    if (oldest <= position) throw error;
+    const skipped = skipTo(oldest, checkpoint, trimPoint);
+    if (skipped.missed !== checkpoint.missed)
+      this.context.report(new StreamTrimmedError('from', stream, position, oldest), {
+        stream,
+        position,
+      });
+    await this.#update(() => this.#moveTo(oldest, skipped));
     return 'more';
   }
 
@@ -369,9 +382,8 @@ export class Delivery<E, V> {
 
   /** Whether `stored` is still the checkpoint that this delivery is working from. */
   #isCurrent(stored: Checkpoint | undefined): stored is Checkpoint {
-    return (
-      stored !== undefined && stored.id === this.#checkpointId && stored.position === this.#position
-    );
+    if (stored === undefined || stored.restoring) return false;
+    return stored.id === this.#checkpointId && stored.position === this.#position;
   }
 
   /**
@@ -426,8 +438,8 @@ export class Delivery<E, V> {
 const NO_PROGRESS = { applied: 0, hasReturned: false };
 
 function createRollbackError(stream: string, position: number, length: number): KvError {
-  const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore, or is partly deleted.`;
+  const message = `The consumer has read ${position} events of the stream ${JSON.stringify(stream)}, which now has only ${length}. The stream was rolled back, for example by a restore, or some of its keys were deleted.`;
   const advice =
-    'After a restore, rebuild the read model with a consumer of a new name. After a failed deletion, delete the stream again.';
+    "After a restore, rebuild the read model with a consumer of a new name. If a deletion of the stream's keys is unfinished, finish it.";
   return new KvError('INVALID_ARGUMENT', message, { advice });
 }

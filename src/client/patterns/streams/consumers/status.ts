@@ -7,7 +7,7 @@
 
 import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
 import type { CommitLog } from '../commit-log.js';
-import { mustWaitAtOrphan, resolveCheckpoint, type Checkpoint } from './checkpoint.js';
+import { resolveCheckpoint, skipTo, type Checkpoint } from './checkpoint.js';
 import { formatCheckpointVersion, type ConsumerKeys } from './consumer-keys.js';
 
 interface StatusOptions {
@@ -31,19 +31,23 @@ export async function readStatus<V>(
   const failureOfAllStreams = unstoredDenial ?? storedDenials?.get(keys.scopeDenialKey)?.failure;
   const readProgress = async (log: CommitLog) => {
     const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
-    const last = await log.findLastValid();
-    // Leave out an empty stream. Also leave out a stream whose last commit is *orphaned* (the
-    // commits before it were deleted), if the consumer is waiting for those missing events.
-    if (last === undefined || mustWaitAtOrphan(last, entry?.value)) return undefined;
-    // The stored checkpoint may be missing, or be from an earlier life of the stream.
-    const checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
+    const last = await log.findLast();
+    if (last === undefined && !entry?.value.restoring) return undefined;
+    let checkpoint = entry?.value as Checkpoint;
+    if (last && !entry?.value.restoring) {
+      // The stored checkpoint may be missing, or be from an earlier life of the stream.
+      checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
+      // Deleted events and marks are no lag.
+      const trimPoint = checkpoint.position < last.oldest && (await log.readTrimPoint());
+      if (trimPoint) checkpoint = skipTo(trimPoint.first, checkpoint, trimPoint);
+    }
     const streamDenial = storedDenials?.get(log.name);
     // A stream's denial is outdated once its checkpoint has been written again.
     const isCurrent = streamDenial?.checkpointVersion === formatCheckpointVersion(entry?.version);
     const failure = failureOfAllStreams ?? (isCurrent ? streamDenial : checkpoint).failure;
-    return { ...checkpoint, failure, stream: log.name, length: last.end };
+    return { ...checkpoint, failure, stream: log.name, length: last?.end ?? 0 };
   };
-  // `lag` counts the events not yet delivered, `missed` those that were trimmed before their
+  // `lag` counts the events not yet delivered, `missed` those that were removed before their
   // delivery, and `failing` the streams with an error.
   const status = { lag: 0, missed: 0, failing: 0 };
   let lastError: ConsumerFailure | undefined;

@@ -1,0 +1,90 @@
+// Implements `stream.saveSnapshot` and `stream.redact`. Both change the snapshot in a transaction
+// that checks the trim point, so neither can cross a trim or a deletion.
+
+import { invalidArgument } from '../../../core/errors.js';
+import { checkInteger } from '../../api/checks.js';
+import type { StreamSnapshot } from '../../api/types/streams.js';
+import type { TransactionContext } from '../../api/types/transactions.js';
+import { formatSortable } from '../pattern-context.js';
+import { SNAPSHOT_KEY, type CommitLog } from './commit-log.js';
+import { decodeCommit, encodeRedacted, type Commit } from './commit.js';
+import { createRemovedError } from './errors.js';
+import { toTrimPoint, TRIM_POINT_KEY, type TrimPoint } from './trim-point.js';
+
+type Snapshot = StreamSnapshot<unknown>;
+type Transaction = TransactionContext<Uint8Array>;
+
+/** Stores `snapshot`, unless the stored one covers more events. */
+export async function saveSnapshot(unbounded: CommitLog, snapshot: Snapshot): Promise<void> {
+  const log = await unbounded.withLatestWriteTime();
+  const last = await checkLength(log, snapshot);
+  await log.commits.transaction(async (tx) => {
+    const { trimPoint, stored } = await readState(log, tx);
+    if (snapshot.length < trimPoint.first)
+      throw createRemovedError('length', log.name, snapshot.length, trimPoint);
+    // A mark without its trim point has just been purged.
+    if (last?.isMark && trimPoint.oldest < last.end) throw log.createRecreatedError();
+    if (stored === undefined || stored.length <= snapshot.length)
+      putSnapshot(log, tx, trimPoint, snapshot);
+  });
+}
+
+/**
+ * Replaces the event at `position`. A stored snapshot that includes the event may contain its data,
+ * so `cleaned` replaces it. Without one, it is deleted if the events can rebuild it.
+ */
+export async function redactEvent(
+  unbounded: CommitLog,
+  position: number,
+  event: unknown,
+  cleaned: Snapshot | undefined,
+): Promise<void> {
+  const log = await unbounded.withLatestWriteTime();
+  if (cleaned) await checkLength(log, cleaned);
+  const found = await log.findAt(position);
+  const stream = JSON.stringify(log.name);
+  await log.commits.transaction(async (tx) => {
+    const key = formatSortable(found?.start ?? position);
+    const [{ trimPoint, stored }, value] = await Promise.all([readState(log, tx), tx.get(key)]);
+    const { oldest, first } = trimPoint;
+    if (position < oldest) throw createRemovedError('position', log.name, position, trimPoint);
+    if (found === undefined || value === undefined || position >= found.end)
+      throw invalidArgument('position', `the stream ${stream} has no event at ${position}`);
+    const commit = decodeCommit(log.name, found.start, { value, version: found.appended });
+    tx.put(key, encodeRedacted(commit as Commit, position, event));
+    if (cleaned) {
+      if (cleaned.length < oldest)
+        throw createRemovedError('snapshot', log.name, cleaned.length, trimPoint);
+      putSnapshot(log, tx, trimPoint, cleaned);
+    } else if (stored && stored.length > position) {
+      if (oldest > first)
+        throw invalidArgument(
+          'snapshot',
+          `is required, because the snapshot of the stream ${stream} covers this event, and is the only record of the trimmed ones. Nothing was changed. Call loadSnapshot, remove the event's data from its state, and pass it as { snapshot }`,
+        );
+      tx.in(log.snapshots).delete(SNAPSHOT_KEY);
+      tx.in(log.trimPoints).put(TRIM_POINT_KEY, { ...trimPoint, awaitsSnapshot: true });
+    }
+  });
+}
+
+/** Throws if the snapshot is ahead of the stream. Returns the stream's last commit. */
+async function checkLength(log: CommitLog, { length }: Snapshot): Promise<Commit | undefined> {
+  const last = await log.findEnd({}, length);
+  checkInteger('length', length, 0, last?.end ?? 0);
+  return last;
+}
+
+async function readState(log: CommitLog, tx: Transaction) {
+  const [trimPoint, stored] = await Promise.all([
+    tx.in(log.trimPoints).get(TRIM_POINT_KEY),
+    tx.in(log.snapshots).get(SNAPSHOT_KEY),
+  ]);
+  return { trimPoint: toTrimPoint(trimPoint), stored };
+}
+
+function putSnapshot(log: CommitLog, tx: Transaction, point: TrimPoint, snapshot: Snapshot): void {
+  tx.in(log.snapshots).put(SNAPSHOT_KEY, snapshot);
+  if (point.awaitsSnapshot)
+    tx.in(log.trimPoints).put(TRIM_POINT_KEY, { ...point, awaitsSnapshot: undefined });
+}
