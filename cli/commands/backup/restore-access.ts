@@ -19,7 +19,7 @@ import type { Settings } from '../../options/settings.js';
 import { planAccessRestore, type AccessPlan } from './access-plan.js';
 import type { BackupFile } from './backup-file.js';
 import type { SavedAccess } from './file-format.js';
-import type { RestoreJob } from './restore-run.js';
+import type { RestoreJob } from './restore-job.js';
 import { retry } from './retry.js';
 import { dropForeignRevocations, formatRevokedNames } from './revocation-scope.js';
 import { findSavedAccess, formatAccessCounts } from './saved-access.js';

@@ -1,82 +1,52 @@
 // The core of `kvctl restore`. It merges the keys of a backup with those in the cluster, in key
 // order, and writes the differences. `checkRestore` makes a first, read-only pass, and
-// `restoreKeys` then writes.
+// `restoreKeys` then writes. restore-consumers.ts takes care of the positions of consumers.
 
-import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { isReserved } from '../../../src/core/reserved-keys.js';
-import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
-import { DELETE, type Kv } from '../../../src/index.js';
+import { DELETE } from '../../../src/index.js';
 import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
-import { jsonToBytes } from '../../output/byte-text.js';
 import { predictChanges, type KeyChange } from '../../output/preview.js';
 import type { BackupFile } from './backup-file.js';
 import { isSameOrigin } from './chain.js';
-import { latin1ToKey, mergeKeys, quoteKey, type Keyed, type KeyedPair } from './key-merge.js';
+import { latin1ToKey, mergeKeys, quoteKey } from './key-merge.js';
 import { RestoreConflicts, KeyCounter } from './restore-conflicts.js';
-import { pauseOrThrow } from './retry.js';
 import {
-  findPrefixOf,
-  readSelectedLines,
-  toTargetKey,
-  type RestoreSelection,
-} from './selection.js';
+  checkConsumers,
+  isCheckpoint,
+  isResumable,
+  pauseConsumers,
+  resumeConsumers,
+  spanStreams,
+} from './restore-consumers.js';
+import {
+  hasClusterEntries,
+  isEqual,
+  isWholeCluster,
+  readBackupEntries,
+  readClusterEntries,
+  readPairs,
+  type EntryPair,
+  type KeyEntry,
+  type KeyResult,
+  type KeySpan,
+  type RestoreJob,
+  type RestoreTally,
+} from './restore-job.js';
+import { pauseOrThrow } from './retry.js';
+import { findPrefixOf, toTargetKey } from './selection.js';
 
-/** The maximum number of keys and bytes from the cluster that are compared in one batch. */
-const MAX_BATCH_KEYS = 256;
-const MAX_BATCH_BYTES = 1024 * 1024;
 const MAX_WRITE_BATCHES_IN_FLIGHT = 6;
 
-/**
- * What to restore, into which cluster, and how. The selection supplies the backup files (`chain`),
- * and the keys to take from them.
- */
-export interface RestoreJob extends RestoreSelection {
-  readonly kv: Kv<Uint8Array>;
-  /**
-   * How to treat keys in the target range that the backup lacks, or has with another value: fail
-   * (the default), `--replace` or `--missing`.
-   */
-  readonly onConflict: 'refuse' | 'replace' | 'keep';
-  /** The connection's monotonic clock, wall clock and timer. */
-  readonly time: { nowMs(): number; wallMs(): number; pause(ms: number): Promise<void> };
-  /** How long to keep retrying a failing request. */
-  readonly giveUpMs: number;
-  /**
-   * Is called after each batch with the number of backup keys processed so far. It may throw to
-   * stop the restore.
-   */
-  readonly onKeys: (keys: number) => void;
+/** What {@link checkRestore} has found in the backup. */
+export interface RestorePlan {
+  readonly keys: number;
+  /** Covers the keys of all streams, if there are any. */
+  readonly streams?: KeySpan | undefined;
 }
 
-/**
- * `unchanged`: the cluster already matches the backup. `kept`: the cluster's differing entry was
- * left in place. `expired`: the saved value has expired, and the cluster lacks the key.
- */
-type KeyResult = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
-
-/** Counts what a restore has done so far. The counts are accurate even after a failure. */
-export class RestoreTally {
-  readonly counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
-  /** Keys that were kept, although the backup has another value for them. */
-  readonly notRestored = new KeyCounter();
-  /** Whether a write that is not in `counts` may have taken effect. */
-  hasUncountedWrites = false;
-}
-
-interface KeyEntry extends Keyed {
-  readonly value: Uint8Array;
-  readonly expiresAtMs: number | undefined;
-}
-
-/** A key in the backup (left) and in the cluster (right). */
-type EntryPair = KeyedPair<KeyEntry, KeyEntry>;
-
-/**
- * Reads all files without writing anything, and throws if the restore must not start. Returns the
- * number of keys to restore.
- */
-export async function checkRestore(job: RestoreJob): Promise<number> {
+/** Reads all files without writing anything, and throws if the restore must not start. */
+export async function checkRestore(job: RestoreJob): Promise<RestorePlan> {
   const { limits, name: cluster, identity } = job.kv.cluster();
   const conflicts = new RestoreConflicts();
   // The selected keys or prefixes that have no value to restore so far, with their expired keys.
@@ -84,16 +54,19 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     [...(job.keys ?? job.prefixes)].map((selected) => [selected, new KeyCounter()]),
   );
   let keys = 0;
+  let streams: KeySpan | undefined;
   for await (const pairs of mergeKeys(
     readBackupEntries(job),
     // Only `refuse` fails on conflicts, so the other modes need not read the cluster here.
     job.onConflict === 'refuse' ? readClusterEntries(job) : [],
   )) {
-    for (const { latin1Key, left: saved, right: current } of pairs) {
-      if (current !== undefined && !isEqual(saved, current))
+    for (const pair of pairs) {
+      const { latin1Key, left: saved, right: current } = pair;
+      if (current !== undefined && !isEqual(saved, current) && !isResumable(pair))
         (saved === undefined ? conflicts.extra : conflicts.differing).add(latin1Key);
       if (saved === undefined) continue;
       keys++;
+      streams = spanStreams(streams, latin1Key);
       const savedKey = job.from + latin1Key.slice(job.to.length);
       const selected = job.keys ? savedKey : (findPrefixOf(savedKey, job.prefixes) as string);
       if (valueToPut(job, saved) === undefined) unrestorable.get(selected)?.add(savedKey);
@@ -104,8 +77,11 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     }
     job.onKeys(keys);
   }
-  if (job.onConflict === 'replace') await throwIfOnlyDeleting(job, unrestorable);
-  if (conflicts.count === 0) return keys;
+  if (job.onConflict === 'replace') {
+    await throwIfOnlyDeleting(job, unrestorable);
+    await checkConsumers(job, streams);
+  }
+  if (conflicts.count === 0) return { keys, streams };
   if (job.from !== job.to) throw conflicts.toError('otherPrefix');
   const { header } = job.chain.at(-1) as BackupFile;
   // `isSameOrigin` compares cluster and prefix. Copying `header` makes the prefixes equal, so that
@@ -151,11 +127,6 @@ async function throwIfOnlyDeleting(
   );
 }
 
-async function hasClusterEntries(job: RestoreJob, selected: string): Promise<boolean> {
-  for await (const { length } of readClusterEntries(job, [selected])) if (length > 0) return true;
-  return false;
-}
-
 /** Yields the changes that {@link restoreKeys} would make now, for `--dry-run`. */
 export async function* previewRestore(
   job: RestoreJob,
@@ -171,23 +142,23 @@ export async function* previewRestore(
 }
 
 /** Writes the keys that differ, under new versions. {@link checkRestore} must have passed. */
-export async function restoreKeys(job: RestoreJob, tally: RestoreTally): Promise<void> {
-  const inFlight: Promise<PromiseSettledResult<number>[]>[] = [];
-  const finishOldest = async (): Promise<void> => {
-    for (const result of (await inFlight.shift()) ?? [])
-      if (result.status === 'rejected') throw result.reason;
-  };
-  const write = (pair: EntryPair) =>
-    writeUntilDone(job, pair, tally).then((result) => tally.counts[result]++);
-  try {
-    for await (const pairs of findKeysToWrite(job, tally)) {
-      const writes = Promise.allSettled(pairs.map(write));
-      inFlight.push(writes);
-      if (inFlight.length === MAX_WRITE_BATCHES_IN_FLIGHT) await finishOldest();
-    }
-    while (inFlight.length > 0) await finishOldest();
-  } finally {
-    await Promise.all(inFlight);
+export async function restoreKeys(
+  job: RestoreJob,
+  tally: RestoreTally,
+  { streams }: Partial<RestorePlan> = {},
+): Promise<void> {
+  // A running consumer has keys, so an empty cluster has none to pause.
+  if (streams && isWholeCluster(job) && !(await hasClusterEntries(job, ''))) {
+    await writeKeys(job, tally, () => false);
+  } else {
+    if (streams) await pauseConsumers(job, streams, tally);
+    let checkpoints: KeySpan | undefined;
+    await writeKeys(job, tally, (pair) => {
+      if (!isCheckpoint(pair)) return false;
+      checkpoints = spanStreams(checkpoints, pair.latin1Key);
+      return true;
+    });
+    if (checkpoints) await resumeConsumers(job, checkpoints, tally);
   }
   // With `refuse`, `checkRestore` found no conflict, so any conflict now is from a concurrent
   // write.
@@ -198,26 +169,50 @@ export async function restoreKeys(job: RestoreJob, tally: RestoreTally): Promise
   throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
 }
 
+async function writeKeys(
+  job: RestoreJob,
+  tally: RestoreTally,
+  isLeftForLater: (pair: EntryPair) => boolean,
+): Promise<void> {
+  const inFlight: Promise<PromiseSettledResult<number>[]>[] = [];
+  const finishOldest = async (): Promise<void> => {
+    for (const result of (await inFlight.shift()) ?? [])
+      if (result.status === 'rejected') throw result.reason;
+  };
+  const write = (pair: EntryPair) =>
+    writeUntilDone(job, pair, tally).then((result) => tally.counts[result]++);
+  try {
+    for await (const pairs of findKeysToWrite(job, tally, isLeftForLater)) {
+      const writes = Promise.allSettled(pairs.map(write));
+      inFlight.push(writes);
+      if (inFlight.length === MAX_WRITE_BATCHES_IN_FLIGHT) await finishOldest();
+    }
+    while (inFlight.length > 0) await finishOldest();
+  } finally {
+    await Promise.all(inFlight);
+  }
+}
+
 /** Yields the keys that need a put or a delete, and counts the others in `tally`. */
-async function* findKeysToWrite(job: RestoreJob, tally: RestoreTally): AsyncGenerator<EntryPair[]> {
+async function* findKeysToWrite(
+  job: RestoreJob,
+  tally: RestoreTally,
+  isLeftForLater?: (pair: EntryPair) => boolean,
+): AsyncGenerator<EntryPair[]> {
   let keys = 0;
-  for await (const pairs of mergeKeys(readBackupEntries(job), readClusterEntries(job))) {
+  for await (const pairs of readPairs(job)) {
     const writes: EntryPair[] = [];
     for (const pair of pairs) {
       const { latin1Key, left: saved, right: current } = pair;
       if (saved !== undefined) keys++;
+      if (isLeftForLater?.(pair)) continue;
       if (current !== undefined && isEqual(saved, current)) tally.counts.unchanged++;
       else if (current === undefined || job.onConflict === 'replace') writes.push(pair);
-      else countKept(tally, latin1Key, saved);
+      else tally.countKept(latin1Key, saved);
     }
     yield writes;
     job.onKeys(keys);
   }
-}
-
-function countKept(tally: RestoreTally, latin1Key: string, saved: KeyEntry | undefined): void {
-  tally.counts.kept++;
-  if (saved !== undefined) tally.notRestored.add(latin1Key);
 }
 
 /** Returns undefined if the backup lacks the key, or if its value has expired since the backup. */
@@ -280,69 +275,6 @@ function wasRejectedAsExpired(
 ): boolean {
   const isRefused = error instanceof KvError && error.code === 'INVALID_ARGUMENT';
   return isRefused && expiresAtMs <= time.wallMs() + 3 * kv.cluster().maxDriftMs;
-}
-
-async function* readBackupEntries(selection: RestoreSelection): AsyncGenerator<KeyEntry[]> {
-  for await (const lines of readSelectedLines(selection)) {
-    yield lines.map(({ latin1Key, value, expiresAt }) => ({
-      latin1Key,
-      value: typeof value === 'string' ? Buffer.from(value) : (jsonToBytes(value) as Uint8Array),
-      expiresAtMs: expiresAt === undefined ? undefined : Date.parse(expiresAt),
-    }));
-  }
-}
-
-/**
- * Yields the selected keys that exist in the cluster. Each key is read before the restore writes
- * it.
- */
-async function* readClusterEntries(
-  job: RestoreJob,
-  selected: Iterable<string> = job.keys ?? job.prefixes,
-): AsyncGenerator<KeyEntry[]> {
-  for (const latin1Key of selected) {
-    const key = latin1ToKey(toTargetKey(job, latin1Key));
-    yield* scanRange(job, key, job.keys ? keyAfter(key) : prefixEnd(key));
-  }
-}
-
-/**
- * Scans from `first` up to but excluding `lt`. After a retryable failure, it resumes behind the
- * last key read.
- */
-async function* scanRange(
-  job: RestoreJob,
-  first: Uint8Array,
-  lt: Uint8Array | undefined,
-): AsyncGenerator<KeyEntry[]> {
-  let lastKey: Uint8Array | undefined;
-  let batch: KeyEntry[] = [];
-  let bytes = 0;
-  for (let failingSinceMs: number | undefined; ;) {
-    try {
-      const range = { gte: first, lt, after: lastKey };
-      for await (const { key, value, expiresAtMs } of job.kv.scan(range)) {
-        lastKey = key;
-        failingSinceMs = undefined;
-        bytes += value.length;
-        batch.push({ latin1Key: toLatin1(key), value, expiresAtMs });
-        if (batch.length < MAX_BATCH_KEYS && bytes < MAX_BATCH_BYTES) continue;
-        yield batch;
-        [batch, bytes] = [[], 0];
-      }
-      yield batch;
-      return;
-    } catch (error) {
-      failingSinceMs ??= job.time.nowMs();
-      await pauseOrThrow(job, error, failingSinceMs);
-    }
-  }
-}
-
-function isEqual(a: KeyEntry | undefined, b: KeyEntry): boolean {
-  return (
-    a !== undefined && a.expiresAtMs === b.expiresAtMs && Buffer.compare(a.value, b.value) === 0
-  );
 }
 
 /** Returns the reason why the cluster cannot store an entry, or undefined if it can. */

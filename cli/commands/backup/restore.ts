@@ -33,13 +33,8 @@ import {
   printBackupList,
 } from './inspect.js';
 import { giveUpOption, withBackupContext, type BackupContext } from './backup-context.js';
-import {
-  previewRestore,
-  checkRestore,
-  restoreKeys,
-  RestoreTally,
-  type RestoreJob,
-} from './restore-run.js';
+import { RestoreTally, type RestoreJob } from './restore-job.js';
+import { previewRestore, checkRestore, restoreKeys } from './restore-run.js';
 import {
   mayRestoreAccess,
   restoreAccess,
@@ -65,6 +60,8 @@ interface RestoreOptions extends PrefixListFlags {
   readonly dryRun?: true;
   readonly replace?: true;
   readonly missing?: true;
+  readonly rewind?: string[];
+  readonly keepPosition?: string[];
   readonly list?: true;
   readonly check?: true;
   readonly print?: true;
@@ -107,6 +104,18 @@ export function restoreCommand(): Command {
       ),
     )
     .addOption(modeOption('missing', 'restore only keys that do not exist, using compare-and-set'))
+    .addOption(
+      new ListOption(
+        '--rewind <consumer>',
+        'with --replace, deliver the events again that this consumer got after the backup',
+      ),
+    )
+    .addOption(
+      new ListOption(
+        '--keep-position <consumer>',
+        'with --replace, do not deliver those events again',
+      ),
+    )
     .addOption(dryRunOption().conflicts(['list', 'check', 'print']))
     .addOption(modeOption('list', 'list the snapshots', 'at', 'prefix', 'key', 'to'))
     .addOption(modeOption('check', 'read and verify the files', 'prefix', 'key', 'to'))
@@ -133,6 +142,10 @@ writes only what has not been restored yet.
 Exits with 2 if the snapshot has no key under a --prefix or lacks a --key, and reports the
 newest snapshot that has them. Exits with 4 if the key range already holds other data, unless you
 pass --replace or --missing.
+
+The consumers of streams may keep running: they wait at each restored stream until the restore is
+complete. If one would get events again, the restore exits with 4 unless you name it in --rewind or
+--keep-position. A restore of the whole cluster rewinds all consumers.
 
 A full restore to another cluster first adds the saved roles and revocations, which requires the
 admin role. It never changes an existing role or removes a revocation. It leaves out revocations
@@ -176,6 +189,13 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   }
   if (options.key !== undefined && [...options.key, options.to].includes(''))
     throw usageError('a key must not be empty', 'Check for an unset shell variable.');
+  if (!options.replace && (options.rewind ?? options.keepPosition))
+    throw usageError('--rewind and --keep-position need --replace');
+  const both = options.rewind?.find((name) => options.keepPosition?.includes(name));
+  if (both !== undefined)
+    throw usageError(
+      `the consumer ${JSON.stringify(both)} is in both --rewind and --keep-position`,
+    );
   const stats = path === '-' ? undefined : await stat(path);
   if (stats?.isDirectory() !== true) {
     if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
@@ -262,16 +282,21 @@ async function restoreToCluster(
     ...selection,
     kv,
     onConflict: options.replace ? 'replace' : options.missing ? 'keep' : 'refuse',
+    consumers: new Map([
+      ...(options.rewind ?? []).map((name) => [name, 'rewind'] as const),
+      ...(options.keepPosition ?? []).map((name) => [name, 'keep'] as const),
+    ]),
     time,
     giveUpMs: options.giveUp,
     onKeys(keys) {
       signal.throwIfAborted();
-      progress.update(keys);
+      if (keys !== undefined) progress.update(keys);
     },
   };
   // A read-only pass that counts the keys. It throws on damaged files, and on conflicts that no
   // option resolves.
-  const keyCount = await checkRestore(job).finally(() => progress.stop());
+  const plan = await checkRestore(job).finally(() => progress.stop());
+  const keyCount = plan.keys;
   // "Access" means the roles and certificate revocations. They are restored only if neither the
   // backup (`prefix`) nor the options select a subset of the keys.
   const isWholeCluster = prefix === '' && !options.prefix?.[0] && !options.key && !options.to;
@@ -289,7 +314,7 @@ async function restoreToCluster(
     await preview.end();
   } else {
     progress = new Progress({ verb: 'restored', items: 'keys', total: keyCount });
-    await restoreKeys(job, tally)
+    await restoreKeys(job, tally, plan)
       .finally(() => progress.stop())
       .catch((error: unknown) => Promise.reject(toPartialRestoreError(error, tally)));
     await printCounts(format, at, keyCount, tally, access);

@@ -7,11 +7,8 @@
 
 import { expect, test } from 'vitest';
 import { backUpToPipe } from '../../../cli/commands/backup/backup-run.js';
-import {
-  checkRestore,
-  restoreKeys,
-  RestoreTally,
-} from '../../../cli/commands/backup/restore-run.js';
+import { checkRestore, restoreKeys } from '../../../cli/commands/backup/restore-run.js';
+import { RestoreTally } from '../../../cli/commands/backup/restore-job.js';
 import { selectPrefixes, selectKeys } from '../../../cli/commands/backup/selection.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/api/types/kv.js';
@@ -473,7 +470,7 @@ test('a restore that is stopped has counted every key that it wrote', () =>
     const tally = new RestoreTally();
     const job = buildRestoreJob(kv, backups.chain, {
       to: 'copy/',
-      onKeys(keys) {
+      onKeys(keys = 0) {
         if (keys > 20) throw new Error('stopped');
       },
     });

@@ -1,10 +1,6 @@
 import type { BackupChain } from '../../../cli/commands/backup/chain.js';
-import {
-  checkRestore,
-  restoreKeys,
-  RestoreTally,
-  type RestoreJob,
-} from '../../../cli/commands/backup/restore-run.js';
+import { checkRestore, restoreKeys } from '../../../cli/commands/backup/restore-run.js';
+import { RestoreTally, type RestoreJob } from '../../../cli/commands/backup/restore-job.js';
 import { selectPrefixes } from '../../../cli/commands/backup/selection.js';
 import { bytesCodec } from '../../../src/client/api/codecs/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
@@ -80,9 +76,9 @@ export async function restoreInto(
   overrides: Partial<RestoreJob> = {},
 ) {
   const job = buildRestoreJob(kv, chain, overrides);
-  await checkRestore(job);
+  const plan = await checkRestore(job);
   const tally = new RestoreTally();
-  await restoreKeys(job, tally);
+  await restoreKeys(job, tally, plan);
   return tally.counts;
 }
 

@@ -7,9 +7,8 @@ import {
   previewRestore,
   checkRestore,
   restoreKeys,
-  RestoreTally,
-  type RestoreJob,
 } from '../../../cli/commands/backup/restore-run.js';
+import { RestoreTally, type RestoreJob } from '../../../cli/commands/backup/restore-job.js';
 import { interruptedError } from '../../../cli/process/interruption.js';
 import { toPartialRestoreError } from '../../../cli/commands/backup/restore.js';
 import { selectKeys } from '../../../cli/commands/backup/selection.js';
@@ -98,7 +97,7 @@ test('keys and values that the cluster would refuse are found before the first w
       });
       return checkRestore({ ...job, ...selectKeys(job.chain, ['a'], to), onConflict: 'keep' });
     };
-    expect(await check('k'.repeat(20))).toBe(1);
+    expect(await check('k'.repeat(20))).toMatchObject({ keys: 1 });
     for (const to of ['', 'k'.repeat(21)]) await expect(check(to)).rejects.toThrow('1 to 20 bytes');
     await expect(check(toLatin1(reservedKey('x')))).rejects.toThrow('reserved for internal use');
     await expect(check('k', 2)).rejects.toThrow('a value of 3 bytes');

@@ -50,7 +50,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
     tests: [/^test\/features\/membership\//, /^test\/unit\/maintenance\/address-/],
   },
   restore: {
-    code: [/^cli\/commands\/backup\/(restore-run|chain|key-merge|selection)\./],
+    code: [/^cli\/commands\/backup\/(restore-(run|job|consumers)|chain|key-merge|selection)\./],
     tests: [/^test\/features\/backup\/(cluster|files|restore)/],
   },
 };
