@@ -19,6 +19,7 @@ const ACCEPT_LOSS = ['system/integration/repair.slow', 'accepts the loss'] as co
 const FULL_DISK = ['system/disk/full-disk', 'are freed by deletes'] as const;
 const DEAD_LETTER = ['features/apps/queue-faults', 'is moved away and reported'] as const;
 const WIPE = ['system/integration/cluster.slow', 'the wipe that it advises'] as const;
+const STREAM_REPAIR = ['features/streams/commands', 'repairs the stream'] as const;
 const SHRINK = folders('the steps that shrink a cluster');
 const LOAD = roles('role load is said to replace all roles');
 
@@ -27,10 +28,19 @@ export const ADVICE: readonly Advice[] = [
   {
     words: /\bpurge\b/,
     tests: {
+      'cli/commands/coordination/stream.ts': ['features/streams/commands', 'kvctl stream purge'],
       'src/client/patterns/streams/stream-set.ts': [
         'features/streams/purge',
         'a later one removes its keys',
       ],
+    },
+  },
+  {
+    words: /kvctl stream repair|--keep \$/,
+    tests: {
+      'cli/commands/coordination/stream.ts': STREAM_REPAIR,
+      'cli/commands/coordination/stream-repair.ts': STREAM_REPAIR,
+      'src/client/patterns/streams/commit-log.ts': STREAM_REPAIR,
     },
   },
   {

@@ -50,9 +50,9 @@ export function consumerCommand(): KvCommand {
     )
     .details(
       `
-LAG counts the events that a consumer has yet to get, and MISSED those that were trimmed before it
-got them. FAILING counts the streams whose next event keeps failing. The command visits every stream
-of each consumer. It exits with 3 if a named consumer does not exist.
+LAG counts the events that a consumer has yet to get, and MISSED those that were trimmed or
+deleted before it got them. FAILING counts the streams whose next event keeps failing. The command
+visits every stream of each consumer. It exits with 3 if a named consumer does not exist.
 
 Examples:
   kvctl consumer status

@@ -2,9 +2,10 @@
 // makes two appends of two events each, numbered from 0.
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { EXIT } from '../../../cli/output/failure.js';
+import type { KvError } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { kvctl } from '../../support/kvctl.js';
-import { appendCommits } from './helpers.js';
+import { appendCommits, eventsOf } from './helpers.js';
 
 /** A timeout that even a busy machine does not reach. */
 const PATIENT = { timeoutMs: 40_000 };
@@ -57,4 +58,33 @@ test('kvctl consumer shows the lag and the last error, and removes only a stoppe
   expect((await run('consumer status mail')).code).toBe(EXIT.notFound);
   // The removal has deleted the checkpoint, so all three events are pending again.
   expect(await consumer.status()).toMatchObject({ lag: 3, failing: 0 });
+});
+
+test('the command that an error names repairs the stream, and prints the events that it removes', async () => {
+  const kv = store.kv.with(PATIENT).namespace('b/');
+  await appendCommits(kv.stream('gap'), 1, 1, 1);
+  await kv.delete('stream/gap/#at/0000000000000001');
+  const { advice } = (await kv
+    .stream('gap')
+    .length()
+    .catch((error: unknown) => error)) as KvError;
+  const command = advice.split('kvctl ')[1] as string;
+  const refused = await run(command);
+  expect([refused.code, refused.stderr]).toEqual([
+    EXIT.conflict,
+    expect.stringContaining('--keep 2'),
+  ]);
+  for (const option of [' --dry-run', ''])
+    expect((await run(`${command} --keep 2${option}`)).json).toEqual([{ position: 0, event: 0 }]);
+  expect(await eventsOf(kv.stream('gap').read())).toEqual([2]);
+});
+
+test('kvctl stream purge keeps a stream that was deleted recently, and refuses a short age', async () => {
+  const kv = store.kv.with(PATIENT).namespace('c/');
+  for (const name of ['live', 'deleted']) await kv.stream(name).append([0]);
+  await kv.stream('deleted').delete();
+  const [purge, refused] = await Promise.all(
+    ['2h', '119m'].map((age) => run(`stream purge --namespace c/ --older-than ${age}`)),
+  );
+  expect([purge?.json, refused?.code]).toEqual([{ purged: 0, kept: 1, live: 1 }, EXIT.usage]);
 });
