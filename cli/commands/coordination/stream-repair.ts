@@ -26,6 +26,8 @@ import { writtenAt } from '../../output/entry-view.js';
 import { CommandFailure, EXIT, notFoundError, usageError } from '../../output/failure.js';
 import { formatItems } from '../../output/format.js';
 
+const LISTED_PARTS = 20;
+
 export interface RepairPlan {
   readonly log: CommitLog;
   /** Undefined if no commit is left. */
@@ -129,22 +131,25 @@ async function* scanKeys(log: CommitLog, from: number) {
   }
 }
 
+/** `keyCount` counts the keys from `from` on, and the earlier ones that still have events. */
 async function findParts(log: CommitLog, from: number, onKeys: (count: number) => void) {
-  const parts: Part[] = [];
+  const ended: Part[] = [];
+  let parts: Part[] = [];
   let keyCount = 0;
-  for await (const { commit } of scanKeys(log, from)) {
-    onKeys(++keyCount);
-    if (commit === undefined) continue;
+  for await (const { key, commit } of scanKeys(log, 0)) {
+    if (commit || Number(key) >= from) onKeys(++keyCount);
+    if (commit === undefined || commit.start < from) continue;
     // Only the positions are needed, and a stream can be larger than memory.
     const last = { ...commit, events: [] };
-    const index = parts.findLastIndex((part) => follows(commit, part.last));
-    const part = parts[index];
+    const continued = parts.filter((part) => follows(commit, part.last));
+    ended.push(...parts.filter((part) => part.last.end < commit.start));
+    parts = parts.filter((part) => part.last.end >= commit.start && !continued.includes(part));
     // If a commit is trimmed, or is a mark, the commits before it were meant to go.
-    if (part && commit.oldest === commit.start)
-      parts[index] = { first: part.first, last, keyCount: part.keyCount + 1 };
-    else parts[part ? index : parts.length] = { first: last, last, keyCount: 1 };
+    if (continued.length === 0 || commit.oldest > commit.start)
+      parts.push({ first: last, last, keyCount: 1 });
+    else parts.push(...continued.map((part) => ({ ...part, last, keyCount: part.keyCount + 1 })));
   }
-  return { parts, keyCount };
+  return { parts: ended.concat(parts).toSorted((a, b) => a.first.start - b.first.start), keyCount };
 }
 
 function choosePart(
@@ -155,7 +160,11 @@ function choosePart(
   if (keep === undefined && parts.length <= 1) return parts[0];
   const part = parts.find(({ first }) => first.start === keep);
   if (part) return part;
-  const choices = parts.map(({ first, last }) => {
+  // The first and the last parts are the likely choices.
+  const listed = parts.filter(
+    (_, index) => Math.min(index, parts.length - 1 - index) < LISTED_PARTS / 2,
+  );
+  const choices = listed.map(({ first, last }) => {
     const events = formatItems(last.end - first.oldest, 'event');
     const times = `${writtenAt(first.appended)} to ${writtenAt(last.appended)}`;
     return `  --keep ${first.start}  ${events} before position ${last.end}, appended ${times}`;

@@ -8,7 +8,8 @@ import {
   planRepair,
 } from '../../../cli/commands/coordination/stream-repair.js';
 import { formatSortable } from '../../../src/client/patterns/pattern-context.js';
-import { bytesCodec, type Kv } from '../../../src/index.js';
+import { bytesCodec, type Kv, type KvError } from '../../../src/index.js';
+import { createStream } from '../../sim/world/seed.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { eventsOf, withThreeNodes } from './helpers.js';
 
@@ -87,6 +88,33 @@ test.each<[string, Key[], number | undefined, string, string]>([
     expect((await repair(kv)).isIntact).toBe(true);
   }),
 );
+
+test('whatever keys a stream has, one repair makes it usable, and prints each event that it removes', () =>
+  withThreeNodes(async (root) => {
+    for (const seed of upTo(Number(process.env['REPAIR_SEEDS'] ?? 40))) {
+      const random = createStream(seed, 'repairs');
+      const kv = root.namespace(`${seed}/`);
+      const keys = upTo(7).flatMap((start): Key[] => {
+        if (random.chance(0.4)) return [];
+        if (random.chance(0.2)) return [random.chance(0.5) ? at(start, '') : mark(start)];
+        return [commit(random.pick(['a', 'a', 'a', 'b']), start, random.pick([1, 1, 2]))];
+      });
+      const trimmed = random.chance(0.3) ? [trimPoint(random.below(9))] : [];
+      await kv.namespace('stream/s/#').putMany([commit('a', 7), ...keys, ...trimmed]);
+      const { removed } = await repair(kv).catch(({ advice }: KvError) =>
+        repair(kv, Number(random.pick([...advice.matchAll(/--keep (\d+)/g)])[1])),
+      );
+      const stream = kv.stream<string>('s');
+      await stream.append(['next']);
+      const events = await eventsOf(stream.read());
+      expect(events.at(-1), `seed ${seed}`).toBe('next');
+      expect(await eventsOf(stream.read({ reverse: true }))).toEqual(events.toReversed());
+      expect((await repair(kv)).isIntact, `seed ${seed}`).toBe(true);
+      if (trimmed.length > 0) continue;
+      const stored = keys.flatMap(([, value]) => value.match(/[ab]\d/g) ?? []);
+      expect([...events, ...removed.split(' ')]).toEqual(expect.arrayContaining(stored));
+    }
+  }));
 
 test('a repair changes no healthy stream, and removes a snapshot that is beyond the end', () =>
   withThreeNodes(async (kv) => {
