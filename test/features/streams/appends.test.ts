@@ -207,6 +207,19 @@ describe('tx.append', () => {
       expect([await kv.count('key/'), await eventsOf(stream.read())]).toEqual([2, [0, 2]]);
     }));
 
+  test('fails a burst with the same expected length by one read, not one at a time', () =>
+    withThreeNodes(async (kv) => {
+      const stream = kv.stream('s');
+      const scans = connectionOf(kv).map.nodes.map(({ link }) => vi.spyOn(link, 'fetchPage'));
+      const results = await Promise.allSettled(
+        upTo(300).map((n) => kv.transaction((tx) => tx.append(stream, [n], { expected: 0 }))),
+      );
+      const errors = results.flatMap((result) => ('reason' in result ? [result.reason] : []));
+      expect(errors).toEqual(upTo(299).map(() => expect.any(StreamConflictError)));
+      // A group takes at most 16 transactions with an append.
+      expect(scans.flatMap(({ mock }) => mock.calls).length).toBeLessThan(30);
+    }));
+
   test('stores concurrent appends in one key, and can append to 32 streams in one transaction', () =>
     withThreeNodes(async (kv) => {
       await Promise.all(upTo(8).map((n) => kv.transaction((tx) => tx.append(kv.stream('s'), [n]))));

@@ -19,7 +19,7 @@ import { suspend } from '../coalescing/key-queues.js';
 import { runInTimeSlice } from '../coalescing/time-slice.js';
 import { CALLBACK_SLICE_MS } from '../coalescing/tuning.js';
 import { sendCoalescedCommit } from '../commit.js';
-import { expandInserts, type LengthConflict } from '../inserts.js';
+import { expandInserts, type Expansion, type PatternInsert } from '../inserts.js';
 import type { RecoverableTask } from '../lost-response.js';
 import { getContention } from './contention.js';
 import { PendingCommit, type CallbackEffects } from './pending-commit.js';
@@ -42,8 +42,11 @@ export interface QueuedTransaction<R extends Run = Run> extends RecoverableTask<
   queuedRun?: R;
   /** The records that the latest run read, for reuse. Undefined if they are probably outdated. */
   cachedReads?: PendingCommit | undefined;
-  /** The stream lengths that earlier runs wrongly expected, each with the name of its stream. */
-  wrongStreamLengths?: Set<string>;
+  /**
+   * The stream lengths that earlier runs wrongly expected, each with the name of its stream. One that
+   * the stream has passed stays wrong, and has the error for it.
+   */
+  wrongStreamLengths?: Map<string, KvError | undefined>;
   /** Runs the callback again, reading from `source`. */
   startRun(source: PendingCommit): R;
 }
@@ -156,8 +159,9 @@ async function addCalls(
       if (task.run.running) await waitForRun(task.run.running);
     }
     const { run } = task;
-    if (run.failure) {
-      call.fail(run.failure);
+    const failure = run.failure ?? findPassedStreamLength(task);
+    if (failure) {
+      call.fail(failure);
     } else if (run.running) {
       suspendReruns(calls.slice(calls.indexOf(call)), pending);
       break;
@@ -217,7 +221,7 @@ async function commit(
 ): Promise<void> {
   const { retry } = group;
   const expansion = await expandInserts(retry, pending.inserts);
-  if (expansion.conflict) return onWrongStreamLength(calls, expansion.conflict);
+  if (expansion.conflict) return onWrongStreamLength(group.calls, expansion);
   const { connection } = retry;
   // A rerun has only just ended. Code that its callback did not await may be about to misuse `tx`,
   // which must fail the transaction before anything is sent.
@@ -270,17 +274,43 @@ async function commit(
 /**
  * Handles an append that expected the wrong length of its stream. The callback runs again, because
  * it may have read a length that has changed since. If an earlier run expected the same wrong
- * length, further runs would not help, so the transaction fails.
+ * length, further runs would not help, so the transaction fails. The same read of the stream also
+ * serves the other waiting calls.
  */
 function onWrongStreamLength(
   calls: readonly TransactionCall[],
-  { insert, error }: LengthConflict,
+  { conflict, rejectIfStale }: Expansion,
 ): void {
-  const call = calls.find(({ task }) => task.run.inserts.includes(insert)) as TransactionCall;
-  const wrongStreamLengths = (call.task.wrongStreamLengths ??= new Set());
-  const expectation = `${insert.conflictsOn} ${insert.expected}`;
-  if (wrongStreamLengths.has(expectation)) return call.fail(error);
-  wrongStreamLengths.add(expectation);
-  call.task.run.mustRerun = true;
-  call.retry.conflicts++;
+  for (const call of calls) {
+    const { task } = call;
+    for (const insert of task.run.inserts) {
+      const isCause = insert === conflict?.insert;
+      // An earlier conflict has already counted this run.
+      if (task.run.mustRerun && !isCause) continue;
+      const passed = rejectIfStale?.(insert)?.error;
+      const error = isCause ? conflict.error : passed;
+      if (error === undefined) continue;
+      const wrongStreamLengths = (task.wrongStreamLengths ??= new Map());
+      if (wrongStreamLengths.has(formatExpectation(insert))) call.fail(error);
+      wrongStreamLengths.set(formatExpectation(insert), passed);
+      task.run.mustRerun = true;
+      call.retry.conflicts++;
+      break;
+    }
+  }
+}
+
+/** Returns the error of a run that expects a length again which its stream is known to have passed. */
+function findPassedStreamLength({
+  run,
+  wrongStreamLengths,
+}: QueuedTransaction): KvError | undefined {
+  if (wrongStreamLengths === undefined || run.running) return undefined;
+  return run.inserts
+    .map((insert) => wrongStreamLengths.get(formatExpectation(insert)))
+    .find(Boolean);
+}
+
+function formatExpectation({ conflictsOn, expected }: PatternInsert): string {
+  return `${conflictsOn} ${expected}`;
 }
