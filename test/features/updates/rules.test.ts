@@ -149,6 +149,28 @@ describe('an update keeps', () => {
       ),
       '{"offset":7,"data":8}',
     ],
+    [
+      'the fields that a custom codec renames, and also replaces or truncates',
+      '{"visits":0,"plan_name":"enterprise","made_at":"2026-01-01T00:00:00.123456Z"}',
+      customCodec(
+        (s) => ({
+          visits: s.visits,
+          plan: v.parse(knownPlan, s.plan_name),
+          at: new Date(s.made_at),
+        }),
+        ({ visits, plan, at }) => ({ visits, plan_name: plan, made_at: at }),
+      ),
+      '{"visits":1,"plan_name":"enterprise","made_at":"2026-01-01T00:00:00.123456Z"}',
+    ],
+    [
+      'what a custom codec changes when it encodes',
+      '{"visits":6,"revision":5}',
+      customCodec(
+        (stored) => stored,
+        (value) => ({ ...value, revision: value.revision + 1 }),
+      ),
+      '{"visits":7,"revision":6}',
+    ],
   ])('%s', async (_name, stored, codec, expected) => {
     expect(await storedAfter(stored, codec, visit)).toBe(expected);
   });
@@ -221,6 +243,27 @@ test.each<[string, string, Codec<Loose>, Update, string]>([
     '{"id":1}',
   ],
   [
+    'a new object in place of one with a long decimal',
+    '{"rate":0.12345678901234567890123}',
+    json(),
+    () => ({ rate: 1 }),
+    '{"rate":1}',
+  ],
+  [
+    'nothing new if it sets a converted field to its stored text',
+    '{"email":"Ann@x"}',
+    json(z.object({ email: z.string().toLowerCase() })),
+    (user) => ({ ...user, email: 'Ann@x' }),
+    '{"email":"Ann@x"}',
+  ],
+  [
+    'a changed array with an instant whose offset is zero',
+    '["2026-01-01T00:00:00+00:00"]',
+    json(z.array(z.coerce.date())),
+    ([at]) => [at, at],
+    '["2026-01-01T00:00:00.000Z","2026-01-01T00:00:00.000Z"]',
+  ],
+  [
     'a changed array whose numbers and instants another language has written',
     '[ {"n": 1.0, "rate": 0.10000000000000001, "at": "2026-01-01T00:00:00Z"} ]',
     json(z.array(z.object({ n: z.number(), rate: z.number(), at: z.coerce.date() }))),
@@ -273,6 +316,51 @@ test.each<[string, string, Codec<Loose>, Update, string]>([
     json(z.object({ n: z.string().transform(Number).catch(0) })),
     (doc) => ({ ...doc, n: doc.n + 1 }),
     'value.n of the key "k0" would not be read as the update wrote it',
+  ],
+  [
+    'changes a field whose stored value is that fallback',
+    '{"n":"0"}',
+    json(z.object({ n: z.string().transform(Number).catch(0) })),
+    (doc) => ({ ...doc, n: doc.n + 1 }),
+    'value.n of the key "k0" would not be read as the update wrote it',
+  ],
+  [
+    'changes a renamed field whose stored value is its default',
+    '{"is_admin":false}',
+    json(converted(({ is_admin: isAdmin = false }) => ({ isAdmin }))),
+    (user) => ({ ...user, isAdmin: true }),
+    'value.isAdmin of the key "k0" would not be read as the update wrote it',
+  ],
+  [
+    'changes a record that a custom codec wraps, and in which it replaces a field',
+    '{"v":1,"data":{"visits":0,"plan":"enterprise"}}',
+    customCodec(
+      ({ data }) => ({ ...data, plan: v.parse(knownPlan, data.plan) }),
+      (data) => ({ v: 1, data }),
+    ),
+    visit,
+    'value.data.plan of the key "k0" is not read as it is stored',
+  ],
+  [
+    'has seen a generated default that it cannot store',
+    '{"items":[{"gift":true}]}',
+    json(z.object({ items: z.array(z.object({ id: z.number().default(Math.random) })) })),
+    (order) => order,
+    'value.items[0].id of the key "k0" would not be read',
+  ],
+  [
+    'turns a rounded integer into a string',
+    '{"id":9007199254740993}',
+    json(),
+    (doc) => ({ ...doc, id: String(doc.id) }),
+    'value.id of the key "k0" would be written as "9007199254740992"',
+  ],
+  [
+    'changes the array around a rounded decimal',
+    '{"rates":[0.12345678901234567890123]}',
+    json(),
+    (doc) => ({ ...doc, rates: [...doc.rates, 1] }),
+    'value.rates[0] of the key "k0" would be written as 0.12345678901234568',
   ],
   [
     'changes a field that an unknown one overrides',
@@ -423,7 +511,10 @@ describe('a record with unknown fields', () => {
 
   test('moves to another key only without the schema', async () => {
     const { kv, people } = await withAnn();
-    await expect(people.atomic(['ann', 'new'], move)).rejects.toThrow('may be a move to');
+    await expect(people.atomic(['ann', 'new'], move)).rejects.toMatchObject({
+      message: expect.stringContaining('may be a move to'),
+      advice: 'Use looseObject, or update the key through kv.withCodec(json()).',
+    });
     await kv.withCodec(jsonCodec).atomic(['ann', 'new'], move);
     expect(await kv.getMany(['ann', 'new'])).toEqual([undefined, ANN]);
   });

@@ -20,8 +20,8 @@ export type Mismatch = readonly [node: JsonNode, other: JsonNode | undefined];
 
 /** Skips separators, and captures a bracket, a string or another literal. */
 const TOKEN = /[\s,:]*([[\]{}]|"[^"\\]*(?:\\.[^"\\]*)*"|[^\s,\]}]+)/y;
-/** Captures a UTC timestamp without the zeros that end its fraction. */
-const TIMESTAMP = /^("\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d*[1-9])?)\.?0*Z"$/;
+/** Captures a UTC timestamp without its zone and the zeros that end its fraction. */
+const TIMESTAMP = /^("\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d*[1-9])?)\.?0*(?:Z|\+00:00)"$/;
 /** The most digits that `toPrecision` gives. */
 const MAX_PRECISION = 100;
 const NO_CHILDREN: JsonNode['children'] = new Map();

@@ -40,7 +40,7 @@ const SCHEMA_ADVICE =
   'Correct the value or the schema. A schema gets the value as JSON, in which a Date is text: use z.coerce.date() in zod, or v.toDate() in valibot.';
 const CONVERTED = 'is converted by the schema to something';
 const ONE_WAY_ADVICE =
-  'A write stores the output of the schema. Convert this field outside the schema, or use a codec that converts both ways.';
+  'A write stores the output of the schema. Convert this field outside the schema, or use a custom codec that converts both ways.';
 
 /**
  * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.

@@ -11,7 +11,7 @@ import {
 } from '../../api/codecs/json-tree.js';
 import { checkLossless, formatPath } from '../../api/codecs/lossy-json.js';
 import { encodeValue } from '../../api/entry.js';
-import { fieldOf, isJsonContainer, readBack, show, type JsonRead } from './json-read.js';
+import { fieldOf, isJsonContainer, readBack, toComparable, type JsonRead } from './json-read.js';
 import { refuseLoss, refuseMisread, refuseRounded } from './refusals.js';
 
 export interface Update {
@@ -29,13 +29,13 @@ export interface Update {
    * such a value from new input, so the result must then read back without any conversion.
    */
   readonly isOneWay: boolean;
-  /** The integers that any read of the callback has rounded, as JavaScript prints them. */
+  /** The numbers that any read of the callback has rounded, as JavaScript prints them. */
   readonly rounded: ReadonlySet<string>;
 }
 
 export function encodeResult(update: Update): Uint8Array {
   const { codec, key, result, read, isOriginal } = update;
-  const intended = intend(update);
+  const intended = parseIntended(update);
   const canMerge = [read?.stored, read?.seen, intended].every((one) => one?.kind === 'object');
   // A new value in place of a string or a number leaves nothing behind.
   const loss = read?.stored.kind === 'leaf' ? undefined : read?.lost[0];
@@ -49,9 +49,9 @@ export function encodeResult(update: Update): Uint8Array {
 }
 
 /** Returns what a get must read after the update, or undefined if the codec does not write JSON. */
-function intend({ codec, result, read, isOneWay }: Update): JsonNode | undefined {
+function parseIntended({ codec, result, read, isOneWay }: Update): JsonNode | undefined {
   const isCustom = !jsonFormatOf(codec);
-  if (isOneWay && !isCustom) return parseJsonTree(show(codec, result));
+  if (isOneWay && !isCustom) return parseJsonTree(toComparable(codec, result));
   const bytes = Buffer.from(encodeValue(codec, result));
   if (isCustom && !isJsonContainer(bytes)) return undefined;
   // Unlike a schema, a custom codec computes fields only when it decodes.
@@ -59,6 +59,7 @@ function intend({ codec, result, read, isOneWay }: Update): JsonNode | undefined
   return mayCompute ? readBack(codec, bytes.toString()) : parseJsonTree(bytes.toString());
 }
 
+/** Returns the JSON of `intended`, with the stored text of the untouched top-level fields. */
 function mergeFields(update: Update, read: JsonRead, intended: JsonNode): string {
   const { codec, key, result, isOneWay } = update;
   const { children: stored } = read.stored;
@@ -68,12 +69,13 @@ function mergeFields(update: Update, read: JsonRead, intended: JsonNode): string
     if (!kept.has(name) && stored.get(name)?.kind !== 'leaf')
       throw refuseLoss(key, loss, `changes ${formatPath([name])}`);
   }
+  if (read.lost.length > 0 && jsonFormatOf(codec)) checkNotUndone(update, read, intended);
   const written = [...intended.children.values()].filter(({ step }) => !kept.has(step));
   checkNotRounded(update, written);
   const join = (skipped: readonly JsonNode[]): string => {
     const fields = new Map([...intended.children, ...kept]);
     for (const { step } of skipped) fields.delete(step);
-    // In this case, the codec has not checked the result.
+    // `intended` has then bypassed `encode`, which refuses what JSON cannot hold.
     if (isOneWay && jsonFormatOf(codec))
       for (const [name, field] of Object.entries(result as object))
         if (!kept.has(name) && !skipped.some(({ step }) => step === name))
@@ -84,7 +86,8 @@ function mergeFields(update: Update, read: JsonRead, intended: JsonNode): string
     return text;
   };
   if (!isOneWay) return join([]);
-  // Such a codec may derive a field that it does not accept. Store one only if it would change.
+  // A one-way codec may return fields that it does not accept, such as renamed ones. Leave those
+  // out, unless the next read would then differ, as with a generated default.
   const derived = written.filter(
     (field) =>
       !stored.has(field.step) && !findDifference(field, read.seen.children.get(field.step)),
@@ -92,6 +95,7 @@ function mergeFields(update: Update, read: JsonRead, intended: JsonNode): string
   return tryOrUndefined(() => join(derived)) ?? join([]);
 }
 
+/** Whether a stored top-level field is untouched, and so keeps its text. */
 function keepsText(update: Update, read: JsonRead, field: JsonNode, intended: JsonNode): boolean {
   const name = field.step;
   const seen = read.seen.children.get(name);
@@ -102,12 +106,28 @@ function keepsText(update: Update, read: JsonRead, field: JsonNode, intended: Js
   return !update.isForeign && listUnread(seen as JsonNode, field).length === 0;
 }
 
+/**
+ * Throws if the schema undoes a change to a field that it has converted or filled in. A one-way
+ * schema escapes `isOneWay` if the stored value happens to be its fallback or default.
+ */
+function checkNotUndone({ codec, key, result }: Update, read: JsonRead, intended: JsonNode): void {
+  for (const [name, given] of parseJsonTree(toComparable(codec, result)).children) {
+    const [stored, seen] = [read.stored, read.seen].map(({ children }) => children.get(name));
+    if (seen?.kind !== 'leaf' || !findDifference(stored, seen)) continue;
+    const isChanged = findDifference(given, seen) && findDifference(given, stored);
+    if (isChanged && !findDifference(seen, intended.children.get(name)))
+      throw refuseMisread(key, given);
+  }
+}
+
 function checkReadsAs({ codec, key }: Update, text: string, intended: JsonNode): void {
   const misread = findDifference(intended, readBack(codec, text));
   if (misread) throw refuseMisread(key, misread);
 }
 
 function checkNotRounded({ key, rounded }: Update, written: readonly JsonNode[]): void {
-  const node = rounded.size > 0 && written.flatMap(flatten).find(({ text }) => rounded.has(text));
+  if (rounded.size === 0) return;
+  // `String(id)` has lost the same digits.
+  const node = written.flatMap(flatten).find(({ text }) => rounded.has(text.replaceAll('"', '')));
   if (node) throw refuseRounded(key, node);
 }

@@ -15,6 +15,7 @@ import {
   isRounded,
   listUnread,
   parseJsonTree,
+  pathOf,
   type JsonNode,
   type Mismatch,
 } from '../../api/codecs/json-tree.js';
@@ -27,7 +28,7 @@ export class JsonRead {
   readonly seen: JsonNode;
   /** The parts of `stored` that the codec omitted or converted. */
   readonly lost: Mismatch[];
-  /** The large integers that lost digits, as JavaScript prints them. */
+  /** The numbers that lost digits, as JavaScript prints them. */
   readonly rounded: string[];
   /** The names of the top-level fields with a lost or rounded part. */
   readonly inexactFields = new Set<JsonNode['step']>();
@@ -45,7 +46,7 @@ export class JsonRead {
     const isPlain = (): boolean =>
       JSON.stringify(value) === text && (format === true || !findLoss(value));
     if (format && tryOrUndefined(isPlain)) return undefined;
-    const seen = tryOrUndefined(() => show(codec, value)) ?? (format && 'null');
+    const seen = tryOrUndefined(() => toComparable(codec, value)) ?? (format && 'null');
     if (seen === undefined || seen === text) return undefined;
     if (!format && !isJsonContainer(Buffer.from(seen))) return undefined;
     return new JsonRead(codec, text, seen, value);
@@ -66,18 +67,13 @@ export class JsonRead {
     this.stored = parseJsonTree(stored);
     this.seen = parseJsonTree(seen);
     this.#isEncodable = this.#fitsCodec(value);
-    // A custom codec may add fields of its own, such as a nonce. Their values are not data.
-    const hasEnvelope =
-      !jsonFormatOf(codec) &&
-      [...this.seen.children.keys()].some((name) => !Object.hasOwn(value as object, name));
-    const unread = listUnread(this.stored, this.seen).filter(
-      ([node, other]) => !hasEnvelope || !other || isLargeRounded(node),
-    );
+    const mismatches = listUnread(this.stored, this.seen);
+    const unread = jsonFormatOf(codec) ? mismatches : omitEncoded(mismatches, this.seen, value);
     this.lost = unread.filter(
-      ([node, other]) => !isLargeRounded(node) || Number(node.text) !== Number(other?.text),
+      ([node, other]) => !isRounded(node.text) || Number(node.text) !== Number(other?.text),
     );
     this.rounded = unread
-      .flatMap(([node]) => flatten(node).filter(isLargeRounded))
+      .flatMap(([node]) => flatten(node).filter(({ text }) => isRounded(text)))
       .map(({ text }) => String(Number(text)));
     for (const [node] of unread) this.inexactFields.add(fieldOf(node));
     for (const name of this.inexactFields)
@@ -89,7 +85,7 @@ export class JsonRead {
     return this.inexactFields.size === 0;
   }
 
-  /** Whether the value as it was read cannot be stored, because it would be converted again. */
+  /** Whether the decoded value cannot be stored, because the next read would convert it again. */
   get isOneWay(): boolean {
     if (this.isExact) return false;
     return (this.#isOneWay ??= !this.#isEncodable || !this.readsAsSeen(this.seen.text));
@@ -102,7 +98,7 @@ export class JsonRead {
     if (![...this.inexactFields].every(isOwn)) return false;
     return !!tryOrUndefined(
       () =>
-        !findDifference(this.seen, parseJsonTree(show(this.codec, result))) &&
+        !findDifference(this.seen, parseJsonTree(toComparable(this.codec, result))) &&
         this.#fitsCodec(result) === this.#isEncodable,
     );
   }
@@ -127,20 +123,44 @@ export class JsonRead {
   }
 }
 
+/**
+ * Leaves out the mismatches that a custom codec causes when it encodes, because they lose no data.
+ * Either the value holds the part as it is stored, as with a revision that `encode` increments. Or
+ * the codec has fields of its own, and writes what the value does not hold, such as a nonce.
+ */
+function omitEncoded(mismatches: Mismatch[], encoded: JsonNode, value: unknown): Mismatch[] {
+  const plain = parseJsonTree(tryOrUndefined(() => toComparable(jsonCodec, value)) ?? 'null');
+  const held = new Set(flatten(plain).map(identify));
+  const hasOwnFields = [...encoded.children.keys()].some((name) => !plain.children.has(name));
+  return mismatches.filter(([node, other]) => {
+    if (!other || isRounded(node.text)) return true;
+    const inValue = pathOf(node).reduce<JsonNode | undefined>(
+      (parent, step) => parent?.children.get(step),
+      plain,
+    );
+    return findDifference(node, inValue) && (!hasOwnFields || held.has(identify(other)));
+  });
+}
+
+/** A string is recognized under any name. A number is not, as it may equal a version by chance. */
+function identify({ step, text }: JsonNode): string {
+  return text.startsWith('"') ? text : `${step}:${text}`;
+}
+
 /** Returns the name of the top-level field that is or contains `node`. */
 export function fieldOf(node: JsonNode): JsonNode['step'] {
   return node.parent?.parent ? fieldOf(node.parent) : node.step;
 }
 
 /** Returns the JSON of a value as it is, without applying a schema. It is for comparisons. */
-export function show<V>(codec: Codec<V>, value: V): string {
+export function toComparable<V>(codec: Codec<V>, value: V): string {
   if (!jsonFormatOf(codec)) return Buffer.from(encodeValue(codec, value)).toString();
-  return JSON.stringify(value, showPart) ?? 'null';
+  return JSON.stringify(value, toComparablePart) ?? 'null';
 }
 
 /** Returns what a get would read from `text`. */
 export function readBack<V>(codec: Codec<V>, text: string): JsonNode {
-  return parseJsonTree(show(codec, decodeValue(codec, Buffer.from(text))));
+  return parseJsonTree(toComparable(codec, decodeValue(codec, Buffer.from(text))));
 }
 
 /** Whether the bytes are a JSON object or array. */
@@ -152,7 +172,7 @@ export function isJsonContainer(bytes: Uint8Array): boolean {
 let opaqueCount = 0;
 
 /** Shows the content of what a schema may return but JSON cannot hold, so that changes are seen. */
-function showPart(_name: string, part: unknown): unknown {
+function toComparablePart(_name: string, part: unknown): unknown {
   if (typeof part === 'bigint' || (typeof part === 'number' && !Number.isFinite(part)))
     return `\0${part}`;
   if (types.isSet(part) || types.isMap(part)) return ['\0', ...part];
@@ -179,8 +199,4 @@ export function partsOf(object: object): unknown[] {
   if (types.isMap(object)) return [...object].flat();
   if (ArrayBuffer.isView(object) || types.isProxy(object)) return [];
   return Object.values(Object.getOwnPropertyDescriptors(object)).map(({ value }): unknown => value);
-}
-
-function isLargeRounded({ text }: JsonNode): boolean {
-  return Math.abs(Number(text)) > Number.MAX_SAFE_INTEGER && isRounded(text);
 }

@@ -99,7 +99,7 @@ export class ValueEditor {
     const action = `deletes the key, which may be a move to ${formatKey(target.key)}`;
     for (const { key, json } of this.#inexact)
       if (json.lost[0] && lastWrites.get(toLatin1(key))?.kind === 'delete')
-        throw refuseLoss(key, json.lost[0], action);
+        throw refuseLoss(key, json.lost[0], action, /* canDiscard */ false);
   }
 
   /** Call this with what the callback returned or threw, and pass the result to the application. */
@@ -145,7 +145,7 @@ export class ValueEditor {
     }
     if (json.readsAsSeen(json.stored.text)) return untouched;
     // A default that differs on every read is stored, because the callback may have used it.
-    return { ...untouched, bytes: tryOrUndefined(encode) ?? stored };
+    return { ...untouched, bytes: encode() };
   }
 }
 
