@@ -67,6 +67,8 @@ export class PendingCommit {
   /** The keys for which the commit must check that the record in `#records` is still current. */
   readonly #namesToCheck = new Set<string>();
   readonly #writes = new Map<string, ItemWrite>();
+  /** The keys that are checked or written. */
+  readonly #names = new Set<string>();
   /** The *writers* are the runs with writes, numbered from 1. This has each key's last writer. */
   readonly #lastWriters = new Map<string, number>();
   #writerCount = 0;
@@ -136,20 +138,26 @@ export class PendingCommit {
    * commit, so that an oversized transaction is not postponed forever.
    */
   canFit({ reads, writes, extraKeyCount, needsOneVersion }: CallbackEffects): boolean {
-    if (!this.hasWrites && this.#namesToCheck.size === 0) return true;
-    const allWrites = new Map([...this.#writes, ...writes]);
+    if (this.#names.size === 0 && !this.hasWrites) return true;
+    let bytes = 0;
+    let keptWriteCount = 0;
+    for (const [name, write] of this.#writes) {
+      if (writes.has(name)) continue;
+      bytes += sizeOf(write);
+      keptWriteCount++;
+    }
     // If one run writes a and b, and a later one only a, the first reports two versions. So where
     // that is forbidden, all writers must write the same keys.
-    const writesOtherKeys = allWrites.size > Math.min(writes.size, this.#writes.size);
-    if ((needsOneVersion || this.#needsOneVersion) && writes.size > 0 && writesOtherKeys)
+    const writesSameKeys = keptWriteCount === 0 && writes.size === this.#writes.size;
+    if ((needsOneVersion || this.#needsOneVersion) && writes.size > 0 && !writesSameKeys)
       return false;
-    const names = new Set([...this.#namesToCheck, ...reads.keys(), ...allWrites.keys()]);
-    let bytes = 0;
-    for (const write of allWrites.values()) bytes += asPut(write)?.value.length ?? 0;
-    return (
-      names.size + this.#extraKeyCount + extraKeyCount <= MAX_TRANSACTION_KEYS &&
-      bytes <= MAX_TRANSACTION_BYTES
-    );
+    let keyCount = this.#names.size + this.#extraKeyCount + extraKeyCount;
+    for (const name of reads.keys()) if (!this.#names.has(name)) keyCount++;
+    for (const [name, write] of writes) {
+      bytes += sizeOf(write);
+      if (!this.#names.has(name) && !reads.has(name)) keyCount++;
+    }
+    return keyCount <= MAX_TRANSACTION_KEYS && bytes <= MAX_TRANSACTION_BYTES;
   }
 
   /**
@@ -168,10 +176,14 @@ export class PendingCommit {
     const { reads, writes, inserts, guard } = run;
     // A read of an earlier callback's buffered write does not depend on the stored record, so it
     // needs no check.
-    for (const name of reads.keys()) if (!this.#writes.has(name)) this.#namesToCheck.add(name);
+    for (const name of reads.keys()) {
+      if (!this.#writes.has(name)) this.#namesToCheck.add(name);
+      this.#names.add(name);
+    }
     if (!run.hasWrites) return;
     this.#writerCount++;
     for (const [name, write] of writes) {
+      this.#names.add(name);
       this.#writes.set(name, write);
       this.#lastWriters.set(name, this.#writerCount);
     }
@@ -188,9 +200,9 @@ export class PendingCommit {
    */
   trackVersions({ reads, writes }: CallbackEffects): (committed?: Version) => ReportedVersions {
     const ownNumber = this.#writerCount + 1;
-    const keys = Array.from(reads, ([name, value]) => ({
+    const keys = [...reads.keys()].map((name) => ({
       name,
-      hasVersion: writes.has(name) || value !== undefined,
+      hasVersion: writes.has(name) || reads.get(name) !== undefined,
       writer: writes.has(name) ? ownNumber : this.#lastWriters.get(name),
     }));
     return (committed) => {
@@ -243,6 +255,10 @@ export class PendingCommit {
   #storedVersion(name: string): Version | undefined {
     return toVersionedValue(this.#records.get(name))?.version;
   }
+}
+
+function sizeOf(write: ItemWrite): number {
+  return asPut(write)?.value.length ?? 0;
 }
 
 function toKeyBytes(name: string): Uint8Array {

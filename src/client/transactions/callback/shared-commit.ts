@@ -75,11 +75,12 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, CallResult> = {
       // A callback that reads beyond the snapshot can write inconsistent values, which an update
       // must not see.
       if (isUpdate !== first.isUpdate) return false;
-      // A transaction with other keys would most likely not pass `canFit`, so do not read them.
       needsOneVersion ||= run.needsOneVersion === true;
-      if (needsOneVersion && [...run.reads.keys()].some((name) => !first.run.reads.has(name)))
-        return false;
-      for (const name of run.reads.keys()) reads.add(name);
+      for (const name of run.reads.keys()) {
+        // A transaction with other keys would most likely not pass `canFit`, so do not read them.
+        if (needsOneVersion && !first.run.reads.has(name)) return false;
+        reads.add(name);
+      }
       // Count a write-only key once for each transaction, even if they name the same key. The name
       // of a write-only key is often computed from a read, as with a sequence number, and so will
       // differ after a rerun.
@@ -111,7 +112,9 @@ async function readKeys({ first, calls, retry }: TransactionGroup): Promise<Pend
   const { run, cachedReads, isUpdate } = first.task;
   // Use `cachedReads` at most once, because the records will be outdated on any later attempt.
   for (const { task } of calls) task.cachedReads = undefined;
-  const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
+  const readNames = new Set<string>();
+  for (const { task } of calls) for (const name of task.run.reads.keys()) readNames.add(name);
+  const names = [...readNames];
   const pending = cachedReads ?? new PendingCommit();
   // Separate reads of busy keys might never pass validation. A snapshot needs no validation, so a
   // read-only call cannot starve.
@@ -243,21 +246,21 @@ async function commit(
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const { isUpdate, run } = group.first.task;
+  if (outcome.kind === 'committed')
+    for (const call of calls) call.done({ version: outcome.version });
+  if (outcome.kind === 'check-failed') guards.find(({ item }) => item === outcome.item)?.onFailed();
+  // Contention pauses are multiples of `attemptMs`. An aborted commit may have taken long because a
+  // node failed, so it gets the ordinary backoff. So do updates, which need fewer commits with it.
+  if (isUpdate && outcome.kind === 'committed') return;
+  if (isUpdate || outcome.kind === 'aborted') return group.backOff();
   const attemptMs = connection.nowMs() - sentMs + (run.durationMs ?? 0);
   const contention = getContention(connection);
   const names = [...new Set(calls.flatMap((call) => call.queueNames))];
   if (outcome.kind === 'committed') {
-    for (const call of calls) call.done({ version: outcome.version });
     // If other connections compete for these keys, leave a gap for them before the next commit.
-    const pauseMs = isUpdate ? 0 : contention.pauseAfterCommit(names, attemptMs);
+    const pauseMs = contention.pauseAfterCommit(names, attemptMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }
-  // Contention pauses are multiples of `attemptMs`. An aborted commit may have taken long because a
-  // node failed, so use the ordinary backoff instead.
-  if (outcome.kind === 'aborted') return group.backOff();
-  guards.find(({ item }) => item === outcome.item)?.onFailed();
-  // Contention pauses are fairer, but would cost updates more reads and commits.
-  if (isUpdate) return group.backOff();
   group.recordConflict();
   await group.pause(contention.pauseAfterConflict(names, attemptMs));
 

@@ -38,9 +38,12 @@ export async function updateKeys(
 ): Promise<ReportedVersions> {
   const names = keys.map(toLatin1);
   const createRun = (values: KeyValues, keyWrites: readonly (ItemWrite | undefined)[]): Run => {
-    const reads = new Map(names.map((name, index) => [name, values[index]]));
+    const reads = new Map<string, ValueWithExpiry | undefined>();
     const writes = new Map<string, ItemWrite>();
-    keyWrites.forEach((write, index) => write && writes.set(names[index] as string, write));
+    names.forEach((name, index) => {
+      reads.set(name, values[index]);
+      if (keyWrites[index]) writes.set(name, keyWrites[index]);
+    });
     const hasWrites = writes.size > 0;
     return {
       reads,
