@@ -121,3 +121,17 @@ describe('calls of atomic on several keys that wait together', () => {
     expect(commits).toBe(1);
   });
 });
+
+test.each<[string, (kv: Kv<number>, update: () => never) => Promise<unknown>]>([
+  ['one key', (kv, update) => kv.atomic('a', update)],
+  ['several keys', (kv, update) => kv.atomic(['a', 'b'], update)],
+])('a callback of atomic on %s that throws null fails only its own call', async (_, atomic) => {
+  await countRequests(1, async (kv) => {
+    const throwing = atomic(kv, () => {
+      // oxlint-disable-next-line typescript/only-throw-error
+      throw null;
+    }).catch((thrown: unknown) => ({ thrown }));
+    expect(await kv.atomic('a', () => 1)).toMatchObject({ value: 1 });
+    expect(await throwing).toEqual({ thrown: null });
+  });
+});

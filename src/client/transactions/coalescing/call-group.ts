@@ -162,7 +162,9 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
 
   /** Rejects the caller's promise, and removes the call from its queues. */
   fail(error: unknown): void {
-    if (this.#end()) this.result.onFailure(/* index */ 0, error as KvError, /* isAsync */ true);
+    // Only a KvError gets the caller's stack. A callback may throw anything, even null.
+    const isAsync = error instanceof KvError;
+    if (this.#end()) this.result.onFailure(/* index */ 0, error as KvError, isAsync);
   }
 
   formatKeys(): string {
