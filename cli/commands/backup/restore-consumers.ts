@@ -16,6 +16,7 @@ import { formatItems } from '../../output/format.js';
 import { latin1ToKey, quoteKey } from './key-merge.js';
 import {
   isEqual,
+  isInPlace,
   isWholeCluster,
   readPairs,
   type EntryPair,
@@ -28,7 +29,7 @@ import { retry } from './retry.js';
 /** Captures the prefix of a stream's keys, and a commit's position or a consumer's name. */
 const STREAM_KEY = /^(.*stream\/[^#]+\/#)(?:at-oldest|at\/(\d{16})|consumer\/([^#]+))$/s;
 const PAUSE_MESSAGE =
-  'The stream is being restored. If kvctl restore was interrupted, run it again.';
+  'The stream is being restored. If kvctl restore was interrupted, run it again';
 
 /** What the selected keys of one stream show. They sort before its checkpoints. */
 interface RestoredStream {
@@ -47,11 +48,12 @@ interface CheckpointPair extends EntryPair {
   readonly stream: RestoredStream;
 }
 
-/** Returns `span`, extended to the keys of the stream that has this key. Keys must ascend. */
+/** Extends `span` to all streams in the namespace of this key, if it is a stream's. Keys must ascend. */
 export function spanStreams(span: KeySpan | undefined, latin1Key: string): KeySpan | undefined {
-  const prefix = matchStreamKey(latin1Key)?.[1];
-  // `$` follows `#`.
-  return prefix === undefined ? span : { gte: span?.gte ?? prefix, lt: `${prefix.slice(0, -1)}$` };
+  if (matchStreamKey(latin1Key) === undefined) return span;
+  const prefix = `${latin1Key.slice(0, latin1Key.indexOf('stream/'))}stream`;
+  // `0` follows `/`.
+  return { gte: span?.gte ?? `${prefix}/`, lt: `${prefix}0` };
 }
 
 export function isCheckpoint({ latin1Key, left, right }: EntryPair): boolean {
@@ -63,19 +65,28 @@ export function isCheckpoint({ latin1Key, left, right }: EntryPair): boolean {
 export function isResumable(pair: EntryPair): boolean {
   if (!isCheckpoint(pair)) return false;
   const [saved, current] = [parseCheckpoint(pair.left?.value), parseCheckpoint(pair.right?.value)];
+  if (current?.restoring) return current.restoring === 'missing';
   return saved?.position === current?.position && saved?.life === current?.life;
 }
 
-/** Throws if `--replace` would deliver events again, and the operator has not chosen that. */
+/** Whether this is the checkpoint of a consumer that keeps its position. */
+export function keepsCheckpoint(job: RestoreJob, latin1Key: string): boolean {
+  const name = matchStreamKey(latin1Key)?.[3];
+  return name !== undefined && job.consumers?.get(toText(name)) === 'keep';
+}
+
+/** Throws if the restore would deliver events again, and the operator has not chosen that. */
 export async function checkConsumers(job: RestoreJob, streams: KeySpan | undefined): Promise<void> {
   const repeats = new Repeats(job);
   const unknown = new Set(job.consumers?.keys());
+  if (isWholeCluster(job) && unknown.size === 0) return;
   for await (const pairs of streams ? readCheckpoints(job, streams) : [])
     for (const pair of pairs) {
       unknown.delete(pair.consumer);
-      repeats.add(pair, parseCheckpoint(pair.right?.value));
+      if (needsPause(job, pair)) repeats.add(pair, parseCheckpoint(pair.right?.value));
     }
-  for (const name of unknown)
+  const [name] = unknown;
+  if (name !== undefined)
     throw usageError(
       `the consumer ${JSON.stringify(name)} has no position in the selected streams`,
       'Nothing was written. `kvctl consumer status` lists all consumers.',
@@ -91,18 +102,22 @@ export async function pauseConsumers(
 ): Promise<void> {
   const { connection } = viewOf(job.kv);
   const repeats = new Repeats(job);
+  const isReplacing = job.onConflict === 'replace';
+  const message = `${PAUSE_MESSAGE}${isReplacing ? ' with --replace' : ''}.`;
   const pause = async (pair: CheckpointPair): Promise<void> => {
-    const saved = parseCheckpoint(pair.left?.value);
-    const failure = { message: PAUSE_MESSAGE, sinceMs: Math.floor(job.time.wallMs()) };
+    const failure = { message, sinceMs: Math.floor(job.time.wallMs()) };
     // The new id keeps a running delivery from moving the checkpoint after the pause.
     const id = connection.randomId();
     tally.hasUncountedWrites = true;
     const paused = await updateCheckpoint(job, pair, (current) => {
-      if (current && (current.restoring || job.onConflict !== 'replace')) return current;
-      const checkpoint = current ? { ...current, id } : saved;
-      return checkpoint && { ...checkpoint, restoring: true, failure };
+      if (current && !isReplacing) return current;
+      const known = keepsCheckpoint(job, pair.latin1Key)
+        ? assumeLatest(job, pair, current)
+        : current;
+      const checkpoint = known ? { ...known, id } : parseCheckpoint(pair.left?.value);
+      return checkpoint && { ...checkpoint, restoring: isReplacing ? 'all' : 'missing', failure };
     });
-    if (job.onConflict === 'replace') repeats.add(pair, paused);
+    if (paused?.restoring) repeats.add(pair, paused);
     await wakeConsumers(job, pair.stream);
   };
   for await (const pairs of readCheckpoints(job, streams))
@@ -121,18 +136,25 @@ export async function resumeConsumers(
     const { latin1Key, left: saved, right: current, stream } = pair;
     // A consumer that has begun a stream during its restore has not seen any event twice.
     const isObsolete = job.onConflict === 'replace' && !saved && !stream.last;
-    if (current && !isObsolete && !parseCheckpoint(current.value)?.restoring) {
+    const isOwn = (checkpoint: Checkpoint | undefined): boolean =>
+      !checkpoint || isObsolete || mayResume(job, checkpoint);
+    if (!isOwn(parseCheckpoint(current?.value))) {
       if (isResumable(pair)) tally.counts.unchanged++;
       else tally.countKept(latin1Key, saved);
       return;
     }
     tally.hasUncountedWrites = true;
     const next = await updateCheckpoint(job, pair, (stored) =>
-      stored && !stored.restoring && !isObsolete ? stored : resolve(job, pair, stored),
+      isOwn(stored) ? resolve(job, pair, stored) : stored,
     );
     tally.counts[next ? 'written' : 'deleted']++;
   };
   for await (const pairs of readCheckpoints(job, streams)) await Promise.all(pairs.map(resume));
+}
+
+/** Only `--replace` can finish what `--replace` has begun. */
+function mayResume(job: RestoreJob, { restoring }: Checkpoint): boolean {
+  return restoring === 'missing' || (restoring === 'all' && job.onConflict === 'replace');
 }
 
 function needsPause(job: RestoreJob, pair: CheckpointPair): boolean {
@@ -141,7 +163,7 @@ function needsPause(job: RestoreJob, pair: CheckpointPair): boolean {
   if (job.onConflict !== 'replace') return false;
   // A consumer with lag would write its read model while that is being restored.
   const hasLag = current.position < describeEnd(pair.stream).end;
-  return pair.stream.isChanged === true || hasLag || !isResumable(pair);
+  return pair.stream.isChanged === true || hasLag || !!current.restoring || !isResumable(pair);
 }
 
 /** Returns the checkpoint with which a consumer continues. */
@@ -161,20 +183,46 @@ function resolve(
   return { ...resumed, position, deletions: stream.trimPoint?.deletions };
 }
 
-/** How many events of the restored stream lie between the saved position and the current one. */
-function countRepeats({ left, stream }: CheckpointPair, current: Checkpoint | undefined): number {
+/**
+ * Returns `current`, unless the consumer's position in the restored stream was removed with that
+ * stream's keys. It may then have got all events.
+ */
+function assumeLatest(
+  job: RestoreJob,
+  { stream }: CheckpointPair,
+  current: Checkpoint | undefined,
+): Checkpoint | undefined {
+  if (isOfLife(current, stream) || !stream.last || !isInPlace(job)) return current;
   const { end, life } = describeEnd(stream);
-  // A position from another life of the stream says nothing about these events.
-  const positionOf = (checkpoint: Checkpoint | undefined): number =>
-    checkpoint && (!life || (checkpoint.life ?? life) === life) ? checkpoint.position : 0;
-  const from = Math.max(positionOf(parseCheckpoint(left?.value)), stream.trimPoint?.oldest ?? 0);
-  return Math.max(Math.min(positionOf(current), end) - from, 0);
+  return { position: end, life, deletions: stream.trimPoint?.deletions };
 }
 
-/** Returns where the restored stream ends. That is unknown if no commit is selected. */
-function describeEnd({ last, hasCommits }: RestoredStream): { end: number; life?: unknown } {
+/** At most how many events of the restored stream the consumer has got since the backup. */
+function countRepeats({ left, stream }: CheckpointPair, current: Checkpoint | undefined): number {
+  if (!current || !isOfLife(current, stream)) return 0;
+  const stored = parseCheckpoint(left?.value);
+  const saved = stored && isOfLife(stored, stream) ? stored : { position: 0 };
+  const from = Math.max(saved.position, stream.trimPoint?.oldest ?? 0);
+  const passed = Math.min(current.position, describeEnd(stream).end) - from;
+  const countDelivered = ({ position, missed = 0, deletions = 0 }: Checkpoint): number =>
+    position - missed - deletions;
+  return Math.max(Math.min(passed, countDelivered(current) - countDelivered(saved)), 0);
+}
+
+/** A position from another life of the stream says nothing about the restored events. */
+function isOfLife(checkpoint: Checkpoint | undefined, stream: RestoredStream): boolean {
+  const { life } = describeEnd(stream);
+  return checkpoint !== undefined && (!life || (checkpoint.life ?? life) === life);
+}
+
+/** Returns the length of the restored stream, and the life of its last commit. */
+function describeEnd({ last, hasCommits }: RestoredStream): {
+  end: number;
+  life?: string | undefined;
+} {
+  // Either the restore deletes all commits, or none is selected, and the stream may have any length.
   if (last?.left === undefined) return { end: hasCommits ? 0 : Infinity };
-  const { events, life } = parseJsonFields<{ events: unknown; life: unknown }>(last.left.value);
+  const { events, life } = parseJsonFields<{ events: unknown; life: string }>(last.left.value);
   const start = Number(matchStreamKey(last.latin1Key)?.[2]);
   return { end: start + (Array.isArray(events) ? events.length : 0), life };
 }
@@ -189,7 +237,7 @@ class Repeats {
   add(pair: CheckpointPair, current: Checkpoint | undefined): void {
     // A restore of the whole cluster takes the read models back too.
     if (isWholeCluster(this.job) || this.job.consumers?.has(pair.consumer)) return;
-    const count = countRepeats(pair, current);
+    const count = countRepeats(pair, assumeLatest(this.job, pair, current));
     if (count === 0) return;
     const found = this.#found.get(pair.consumer) ?? { count: 0, prefix: pair.stream.prefix };
     found.count += count;
@@ -202,7 +250,7 @@ class Repeats {
     const problems = Array.from(
       this.#found,
       ([name, { count, prefix }]) =>
-        `the consumer ${JSON.stringify(name)} has passed ${formatItems(count, 'restored event')} since the backup (first under ${quoteKey(prefix)})`,
+        `the consumer ${JSON.stringify(name)} may have got ${formatItems(count, 'restored event')} since the backup (first under ${quoteKey(prefix)})`,
     );
     const name = quoteShellWord(first);
     const advice = [
@@ -249,7 +297,7 @@ async function* readCheckpoints(job: RestoreJob, span: KeySpan): AsyncGenerator<
       if (stream?.prefix !== prefix) stream = { prefix };
       const { left: saved, right: current } = pair;
       if (name !== undefined) {
-        const consumer = Buffer.from(latin1ToKey(name)).toString();
+        const consumer = toText(name);
         if (isCheckpoint(pair)) checkpoints.push({ ...pair, consumer, stream });
         continue;
       }
@@ -261,6 +309,10 @@ async function* readCheckpoints(job: RestoreJob, span: KeySpan): AsyncGenerator<
     yield checkpoints;
     job.onKeys();
   }
+}
+
+function toText(latin1: string): string {
+  return Buffer.from(latin1, 'latin1').toString();
 }
 
 function matchStreamKey(latin1Key: string): RegExpExecArray | undefined {

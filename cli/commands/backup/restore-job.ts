@@ -5,6 +5,8 @@ import { toLatin1 } from '../../../src/core/bytes.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Kv } from '../../../src/index.js';
 import { jsonToBytes } from '../../output/byte-text.js';
+import type { BackupFile } from './backup-file.js';
+import { isSameOrigin } from './chain.js';
 import { latin1ToKey, mergeKeys, type Keyed, type KeyedPair } from './key-merge.js';
 import { KeyCounter } from './restore-conflicts.js';
 import { pauseOrThrow } from './retry.js';
@@ -26,7 +28,7 @@ export interface RestoreJob extends RestoreSelection {
    */
   readonly onConflict: 'refuse' | 'replace' | 'keep';
   /**
-   * By name, what to do with a consumer that has passed restored events since the backup: deliver
+   * By name, what to do with a consumer that has got restored events since the backup: deliver
    * them again (`--rewind`), or not (`--keep-position`).
    */
   readonly consumers?: ReadonlyMap<string, 'rewind' | 'keep'>;
@@ -78,6 +80,15 @@ export interface KeySpan {
 /** Whether the restore takes every key of the cluster back to the time of the backup. */
 export function isWholeCluster({ keys, prefixes, to }: RestoreJob): boolean {
   return keys === undefined && prefixes[0] === '' && to === '';
+}
+
+/** Whether the keys return to the cluster and the names from which they were saved. */
+export function isInPlace({ kv, chain, from, to }: RestoreJob): boolean {
+  const { name: cluster, identity } = kv.cluster();
+  const { header } = chain.at(-1) as BackupFile;
+  // `isSameOrigin` compares cluster and prefix. Copying `header` makes the prefixes equal, so that
+  // only the cluster is compared.
+  return from === to && isSameOrigin(header, { ...header, cluster, identity });
 }
 
 /** Yields the selected keys of the backup and the cluster, or only those within `span`. */

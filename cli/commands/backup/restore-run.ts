@@ -7,14 +7,13 @@ import { isReserved } from '../../../src/core/reserved-keys.js';
 import { DELETE } from '../../../src/index.js';
 import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { predictChanges, type KeyChange } from '../../output/preview.js';
-import type { BackupFile } from './backup-file.js';
-import { isSameOrigin } from './chain.js';
 import { latin1ToKey, mergeKeys, quoteKey } from './key-merge.js';
 import { RestoreConflicts, KeyCounter } from './restore-conflicts.js';
 import {
   checkConsumers,
   isCheckpoint,
   isResumable,
+  keepsCheckpoint,
   pauseConsumers,
   resumeConsumers,
   spanStreams,
@@ -22,6 +21,7 @@ import {
 import {
   hasClusterEntries,
   isEqual,
+  isInPlace,
   isWholeCluster,
   readBackupEntries,
   readClusterEntries,
@@ -47,7 +47,7 @@ export interface RestorePlan {
 
 /** Reads all files without writing anything, and throws if the restore must not start. */
 export async function checkRestore(job: RestoreJob): Promise<RestorePlan> {
-  const { limits, name: cluster, identity } = job.kv.cluster();
+  const { limits } = job.kv.cluster();
   const conflicts = new RestoreConflicts();
   // The selected keys or prefixes that have no value to restore so far, with their expired keys.
   const unrestorable = new Map(
@@ -77,17 +77,13 @@ export async function checkRestore(job: RestoreJob): Promise<RestorePlan> {
     }
     job.onKeys(keys);
   }
-  if (job.onConflict === 'replace') {
-    await throwIfOnlyDeleting(job, unrestorable);
-    await checkConsumers(job, streams);
+  if (job.onConflict === 'replace') await throwIfOnlyDeleting(job, unrestorable);
+  if (conflicts.count > 0) {
+    if (job.from !== job.to) throw conflicts.toError('otherPrefix');
+    throw conflicts.toError(isInPlace(job) ? 'writtenAfterBackup' : 'otherCluster');
   }
-  if (conflicts.count === 0) return { keys, streams };
-  if (job.from !== job.to) throw conflicts.toError('otherPrefix');
-  const { header } = job.chain.at(-1) as BackupFile;
-  // `isSameOrigin` compares cluster and prefix. Copying `header` makes the prefixes equal, so that
-  // only the cluster is compared.
-  const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
-  throw conflicts.toError(isSameCluster ? 'writtenAfterBackup' : 'otherCluster');
+  await checkConsumers(job, streams);
+  return { keys, streams };
 }
 
 /**
@@ -134,7 +130,8 @@ export async function* previewRestore(
 ): AsyncGenerator<KeyChange[]> {
   for await (const pairs of findKeysToWrite(job, tally)) {
     yield pairs.flatMap(({ latin1Key, left: saved, right: current }) => {
-      const type = valueToPut(job, saved) === undefined ? 'delete' : 'put';
+      const isPut = valueToPut(job, saved) !== undefined || keepsCheckpoint(job, latin1Key);
+      const type = isPut ? 'put' : 'delete';
       // Classifies the write as a create, overwrite or delete.
       return predictChanges(type, latin1ToKey(latin1Key), current !== undefined);
     });

@@ -73,6 +73,7 @@ interface RestoreOptions extends PrefixListFlags {
 }
 
 const MODES = ['replace', 'missing', 'list', 'check', 'print'];
+const INSPECTIONS = ['list', 'check', 'print', 'printRoles'];
 const LAST_MS_OF_SECOND = 999;
 const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d\d)$/;
 
@@ -107,13 +108,12 @@ export function restoreCommand(): Command {
     .addOption(
       new ListOption(
         '--rewind <consumer>',
-        'with --replace, deliver the events again that this consumer got after the backup',
-      ),
+        'deliver the events again that this consumer got after the backup',
+      ).conflicts(INSPECTIONS),
     )
     .addOption(
-      new ListOption(
-        '--keep-position <consumer>',
-        'with --replace, do not deliver those events again',
+      new ListOption('--keep-position <consumer>', 'do not deliver those events again').conflicts(
+        INSPECTIONS,
       ),
     )
     .addOption(dryRunOption().conflicts(['list', 'check', 'print']))
@@ -189,8 +189,6 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   }
   if (options.key !== undefined && [...options.key, options.to].includes(''))
     throw usageError('a key must not be empty', 'Check for an unset shell variable.');
-  if (!options.replace && (options.rewind ?? options.keepPosition))
-    throw usageError('--rewind and --keep-position need --replace');
   const both = options.rewind?.find((name) => options.keepPosition?.includes(name));
   if (both !== undefined)
     throw usageError(

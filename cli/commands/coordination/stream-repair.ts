@@ -11,7 +11,12 @@ import {
   follows,
   SNAPSHOT_KEY,
 } from '../../../src/client/patterns/streams/commit-log.js';
-import { decodeCommit, type Commit } from '../../../src/client/patterns/streams/commit.js';
+import {
+  decodeCommit,
+  isLaterLife,
+  type Commit,
+} from '../../../src/client/patterns/streams/commit.js';
+import type { Checkpoint } from '../../../src/client/patterns/streams/consumers/checkpoint.js';
 import { listEvents } from '../../../src/client/patterns/streams/read.js';
 import { removeCommits } from '../../../src/client/patterns/streams/retention.js';
 import {
@@ -38,7 +43,7 @@ export interface RepairPlan {
   readonly trimPoint: TrimPoint;
   /** The version of the stored trim point. */
   readonly trimVersion: Version | undefined;
-  /** Whether the snapshot lies beyond the end of the kept part, or before its deletion. */
+  /** Whether the snapshot is beyond the kept part's end, before its deletion, or of another life. */
   readonly dropsSnapshot: boolean;
   readonly isIntact: boolean;
 }
@@ -73,7 +78,9 @@ export async function planRepair(
   const [start, length] = [kept?.first.start ?? 0, kept?.last.end ?? 0];
   const oldest = Math.max(kept?.first.oldest ?? 0, start === valid.start ? valid.oldest : 0);
   const first = kept?.first.isMark ? oldest : valid.first;
-  const dropsSnapshot = !!snapshot && (snapshot.length > length || snapshot.length < first);
+  const isOfFirstLife = !kept || !isLaterLife(kept.first, (parts[0] as Part).first);
+  const dropsSnapshot =
+    !!snapshot && (snapshot.length > length || snapshot.length < first || !isOfFirstLife);
   const isTrimmedRight = start === stored.start && oldest === stored.oldest;
   const hasOnlyKeptKeys = keyCount === (kept?.keyCount ?? 0);
   return {
@@ -104,12 +111,24 @@ export async function applyRepair(plan: RepairPlan): Promise<void> {
     throw new CommandFailure(EXIT.conflict, 'LOST', 'the stream was trimmed meanwhile', advice);
   }
   try {
+    await limitCheckpoints(plan);
     await removeCommits(log, trimPoint, /* signal */ undefined);
     for await (const { key, version } of scanOtherKeys({ ...plan, from: trimPoint.start }))
       await log.commits.cas(key, { expect: { version } }, DELETE);
   } catch (error) {
     throw toPartialFailure(error, 'The repair is incomplete. Run the same command again.');
   }
+}
+
+/** New events take the positions after the kept part, so no consumer may stay beyond its end. */
+async function limitCheckpoints({ log, length }: RepairPlan): Promise<void> {
+  const checkpoints = log.keys.namespace('consumer/') as Kv<Checkpoint>;
+  for await (const { key } of checkpoints.scan({ keysOnly: true }))
+    await checkpoints.atomic(key, (stored) =>
+      stored && stored.position > length
+        ? { ...stored, position: length, id: log.connection.randomId(), failure: undefined }
+        : stored,
+    );
 }
 
 /** Yields the keys that neither belong to the kept part nor continue it. */

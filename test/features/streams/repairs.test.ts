@@ -11,7 +11,7 @@ import { formatSortable } from '../../../src/client/patterns/pattern-context.js'
 import { bytesCodec, type Kv, type KvError } from '../../../src/index.js';
 import { createStream } from '../../sim/world/seed.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { eventsOf, withThreeNodes } from './helpers.js';
+import { appendCommits, eventsOf, waitForLag, withThreeNodes } from './helpers.js';
 
 type Key = readonly [string, string];
 
@@ -115,6 +115,34 @@ test('whatever keys a stream has, one repair makes it usable, and prints each ev
       expect([...events, ...removed.split(' ')]).toEqual(expect.arrayContaining(stored));
     }
   }));
+
+test('after a repair has shortened a stream, a consumer gets the events that take the free positions', () =>
+  withThreeNodes(async (kv, sim) => {
+    const [stream, seen] = [kv.stream<number>('s'), [] as number[]];
+    await appendCommits(stream, 1, 1, 1);
+    await using consumer = stream.consume('c', {
+      handle: ({ event }) => seen.push(event),
+      onError() {},
+    });
+    await waitForLag(sim, consumer);
+    await kv.delete(`stream/s/#${at(1, '')[0]}`);
+    await repair(kv, 0);
+    await stream.append([10, 11, 12]);
+    await waitForLag(sim, consumer);
+    expect(seen).toEqual([0, 1, 2, 10, 11, 12]);
+  }));
+
+test.each([
+  ['keeps the snapshot of the same life', 'a', 1],
+  ['removes the snapshot of another life', 'b', undefined],
+])('a repair that keeps the later part %s', (_, life, state) =>
+  withThreeNodes(async (kv) => {
+    const snapshot: Key = ['snapshot/last', '{"state":1,"length":3}'];
+    await kv.namespace('stream/s/#').putMany([commit(life, 0), commit('a', 3), snapshot]);
+    await repair(kv, 3);
+    expect((await kv.stream('s').loadSnapshot())?.state).toBe(state);
+  }),
+);
 
 test('a repair changes no healthy stream, and removes a snapshot that is beyond the end', () =>
   withThreeNodes(async (kv) => {

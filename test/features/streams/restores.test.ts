@@ -14,6 +14,10 @@ import { appendCommits, eventsOf, waitForLag } from './helpers.js';
 
 const TENANT = ['stream/lane/a/#', 't/lane/a'];
 const LENGTH = 12;
+const KEEP_BOTH = new Map([
+  ['count', 'keep'],
+  ['hook', 'keep'],
+] as const);
 
 function startConsumers(kv: Kv<string>, sim: SimCluster) {
   const [sent, errors]: [string[], unknown[]] = [[], []];
@@ -106,7 +110,7 @@ test('a restore that would repeat events is refused, and each consumer follows i
     await settle();
     const before = await contentsOf(kv.namespace('stream/'));
     await expect(restore({ consumers: new Map([['count', 'rewind']]) })).rejects.toMatchObject({
-      message: expect.stringMatching(/^the consumer "hook" has passed 7 restored events/),
+      message: expect.stringMatching(/^the consumer "hook" may have got 7 restored events/),
       advice: expect.stringContaining('--keep-position hook'),
     });
     await expect(restore({ consumers: new Map([['typo', 'keep']]) })).rejects.toThrow('"typo"');
@@ -122,6 +126,49 @@ test('a restore that would repeat events is refused, and each consumer follows i
     expect([sent, await kv.get('t/lane/a')]).toEqual([[`lane/a ${LENGTH}`], `${LENGTH + 1}`]);
   }));
 
+test.each(['replace', 'refuse'] as const)(
+  'if the positions were removed with the stream, a consumer that had lag needs an option (%s)',
+  (onConflict) =>
+    withBackup(5, async ({ kv, restore, settle, sent }) => {
+      await kv.deletePrefix('stream/lane/a/#');
+      await expect(restore({ onConflict }, ['stream/'])).rejects.toThrow('may have got 7');
+      await restore({ onConflict, consumers: KEEP_BOTH }, ['stream/']);
+      await settle();
+      expect([sent, await kv.get('t/lane/a')]).toEqual([[], `${LENGTH}`]);
+    }),
+);
+
+test('a consumer gets the restored events that it had missed, without an option', () =>
+  withBackup(5, async ({ kv, stream, restore, settle, sent }) => {
+    // As if the consumers had been down from the backup until after the deletion.
+    for (const name of ['count', 'hook'])
+      await kv.atomic(`stream/lane/a/#consumer/${name}`, (text = '') =>
+        text.replace(`"position":${LENGTH}`, '"position":5'),
+      );
+    await stream.delete();
+    await settle();
+    await restore();
+    await settle();
+    expect([sent.length, await kv.get('t/lane/a')]).toEqual([LENGTH - 5, `${LENGTH}`]);
+  }));
+
+test('--missing does not end the pause of an interrupted --replace', () =>
+  withBackup(5, async ({ kv, restore, settle, consumers: [count] }) => {
+    const consumers = new Map([...KEEP_BOTH, ['count', 'rewind'] as const]);
+    // The passes for consumers report no count, so this stops the pass that follows them.
+    let hasPaused = false;
+    const onKeys = (keys?: number) => {
+      if (keys !== undefined && hasPaused) throw new Error('killed');
+      hasPaused ||= keys === undefined;
+    };
+    await expect(restore({ consumers, onKeys })).rejects.toThrow('killed');
+    await restore({ onConflict: 'keep' });
+    expect((await count.status()).lastError?.message).toContain('with --replace');
+    await restore({ consumers });
+    await settle();
+    expect([(await count.status()).failing, await kv.get('t/lane/a')]).toEqual([0, `${LENGTH}`]);
+  }));
+
 test('a restore of the whole cluster rewinds the consumers, even if no event changes', () =>
   withBackup(5, async ({ kv, restore, settle, sent }) => {
     await restore({}, null);
@@ -132,13 +179,10 @@ test('a restore of the whole cluster rewinds the consumers, even if no event cha
 test('a consumer that began after the backup keeps its position, if it is told to', () =>
   withBackup(0, async ({ stream, restore, settle, sent }) => {
     await stream.delete();
-    await expect(restore({}, ['stream/'])).rejects.toThrow('"count" has passed 12');
+    await expect(restore({}, ['stream/'])).rejects.toThrow('"count" may have got 12');
     await restore(
       {
-        consumers: new Map([
-          ['count', 'keep'],
-          ['hook', 'keep'],
-        ]),
+        consumers: KEEP_BOTH,
       },
       ['stream/'],
     );

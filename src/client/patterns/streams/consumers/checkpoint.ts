@@ -30,8 +30,11 @@ export interface Checkpoint {
   readonly missed?: number | undefined;
   /** How many marks of deletions lie before the position. */
   readonly deletions?: number | undefined;
-  /** Set while `kvctl restore` is writing the stream's keys. Nothing is delivered meanwhile. */
-  readonly restoring?: true | undefined;
+  /**
+   * Set while `kvctl restore` is writing the stream's keys, or only the missing ones. Nothing is
+   * delivered meanwhile.
+   */
+  readonly restoring?: 'all' | 'missing' | undefined;
   /** Set while the event at `position` is failing. */
   readonly failure?: Pick<ConsumerFailure, 'message' | 'sinceMs'> | undefined;
 }
