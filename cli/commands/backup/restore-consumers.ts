@@ -204,9 +204,11 @@ function countRepeats({ left, stream }: CheckpointPair, current: Checkpoint | un
   const saved = stored && isOfLife(stored, stream) ? stored : { position: 0 };
   const from = Math.max(saved.position, stream.trimPoint?.oldest ?? 0);
   const passed = Math.min(current.position, describeEnd(stream).end) - from;
-  const countDelivered = ({ position, missed = 0, deletions = 0 }: Checkpoint): number =>
-    position - missed - deletions;
   return Math.max(Math.min(passed, countDelivered(current) - countDelivered(saved)), 0);
+}
+
+function countDelivered({ position, missed = 0, deletions = 0 }: Checkpoint): number {
+  return position - missed - deletions;
 }
 
 /** A position from another life of the stream says nothing about the restored events. */
