@@ -18,6 +18,8 @@ const OVERLOAD_MESSAGE =
   'this connection is being given more stream deletions than the cluster can finish; nothing was deleted';
 const OVERLOAD_ADVICE = 'Await the earlier deletions, and then try again.';
 
+const MAX_WRITES_IN_FLIGHT = 1_024;
+
 const getLimiter = perConnection((connection) => new CallLimiter(connection));
 
 /** The right of one deletion to run. */
@@ -58,8 +60,18 @@ export class DeletionPermit {
   /** Calls `send` with a new timeout, and records its success as progress. */
   async request<T>(send: (retry: RetryContext) => Promise<T>): Promise<T> {
     const result = await send(this.createRetryContext());
-    getLimiter(this.connection).onProgress();
+    this.onProgress();
     return result;
+  }
+
+  /** Keeps the deletions that wait for a permit from giving up. */
+  onProgress(): void {
+    getLimiter(this.connection).onProgress();
+  }
+
+  /** How many keys this deletion may write at once: its share of those of all running deletions. */
+  get batchSize(): number {
+    return Math.ceil(MAX_WRITES_IN_FLIGHT / getLimiter(this.connection).running);
   }
 
   /**

@@ -34,7 +34,9 @@ export async function deleteStream(log: CommitLog, signal: AbortSignal | undefin
     );
     const running = permit as DeletionPermit;
     await running
-      .request(({ plan }) => removeEvents(bounded.withTimeout(plan.timeoutMs), trimPoint, signal))
+      .request(({ plan }) =>
+        removeEvents(bounded.withTimeout(plan.timeoutMs), trimPoint, running, signal),
+      )
       .catch((error: unknown) => {
         const advice =
           'The stream is deleted, but its events may still be stored. Delete it again.';
@@ -96,12 +98,13 @@ function cutOffCommits(log: CommitLog, { start, version }: Commit): TransactionI
 async function removeEvents(
   log: CommitLog,
   trimPoint: TrimPoint,
+  permit: DeletionPermit,
   signal: AbortSignal | undefined,
 ): Promise<void> {
   // Scans must show the mark before the commit that it follows is gone.
   await log.findLast({ signal }, trimPoint.first);
   await Promise.all([
-    removeCommits(log, trimPoint, signal),
+    removeCommits(log, trimPoint, signal, permit),
     log.keys.deletePrefix(ARCHIVE_PREFIX, { signal }),
   ]);
 }

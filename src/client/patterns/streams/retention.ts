@@ -13,6 +13,13 @@ import { toTrimPoint, TRIM_POINT_KEY, type StoredTrimPoint, type TrimPoint } fro
 
 type Write = BatchOperation<Uint8Array>;
 
+interface Pacing {
+  /** How many keys are written at once. */
+  readonly batchSize: number;
+  /** Is called after each batch. */
+  onProgress?(): void;
+}
+
 const RULES = ['keepLast', 'before', 'olderThanMs'] as const;
 
 /**
@@ -94,13 +101,16 @@ export async function removeCommits(
   log: CommitLog,
   { cleared, start }: TrimPoint,
   signal: AbortSignal | undefined,
+  pacing: Pacing = { batchSize: DEFAULT_PAGE_SIZE },
 ): Promise<void> {
   if (cleared >= start) return;
   const placeholders: Write[] = cleared === 0 ? [putPlaceholder(formatSortable(0))] : [];
   const removals: Write[] = [];
   const flush = async (): Promise<void> => {
-    await writeAll(log, placeholders.splice(0), signal);
-    await writeAll(log, removals.splice(0), signal);
+    for (const writes of [placeholders, removals]) {
+      await writeAll(log, writes.splice(0), signal);
+      pacing.onProgress?.();
+    }
   };
   // Position 0 is left out, because its placeholder stays.
   const range = { gte: formatSortable(cleared || 1), lt: formatSortable(start), signal };
@@ -110,7 +120,7 @@ export async function removeCommits(
     if (expiresAtMs !== undefined) continue;
     const isRecent = log.connection.stamp().wallMs < version.wallMs + KEY_HOLD_MS;
     removals.push(isRecent ? putPlaceholder(key, KEY_HOLD_MS) : { type: 'delete', key });
-    if (placeholders.push(putPlaceholder(key)) === DEFAULT_PAGE_SIZE) await flush();
+    if (placeholders.push(putPlaceholder(key)) >= pacing.batchSize) await flush();
   }
   await flush();
   await log.trimPoints.atomic(
