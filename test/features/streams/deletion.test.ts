@@ -276,6 +276,18 @@ describe('stream.delete', () => {
       expect(await kv.get('model')).toBe('aaaab');
     }));
 
+  test('fails a snapshot whose write it overtakes', () =>
+    withThreeNodes(async (kv, sim) => {
+      await appendCommits(kv.stream('s'), 2);
+      const slow = await startHeldClient(sim, (call) => writesKey(call, '#snapshot/'));
+      const saving = slow.kv.stream('s').saveSnapshot({ state: 'old', length: 2 });
+      await slow.untilHeld();
+      await kv.stream('s').delete();
+      slow.release();
+      await expect(saving).rejects.toThrow(StreamReplacedError);
+      expect(await kv.stream('s').loadSnapshot()).toBeUndefined();
+    }));
+
   test('is no rollback for a new consumer that has found the last commit before it', () =>
     withThreeNodes(async (kv, sim) => {
       await appendCommits(kv.stream('s'), 1, 1);

@@ -25,7 +25,11 @@ export interface StreamRun {
 const FAULTS = 6;
 
 /** Runs `step` in a loop in a client's process, until `isOver`. */
-export async function repeat({ process }: Client, isOver: () => boolean, step: () => Promise<unknown>) {
+export async function repeat(
+  { process }: Client,
+  isOver: () => boolean,
+  step: () => Promise<unknown>,
+) {
   while (!isOver()) {
     await step().catch(() => undefined);
     await new Promise<void>((resolve) => void process.timers.after(5, resolve));

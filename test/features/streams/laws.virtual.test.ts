@@ -39,9 +39,12 @@ test.each(SEEDS)(
   },
 );
 
-test.each(SEEDS)('despite faults, all calls on one stream obey its laws (seed %i)', async (seed) => {
-  expect(await checkModel({ seed })).toEqual([]);
-});
+test.each(SEEDS)(
+  'despite faults, all calls on one stream obey its laws (seed %i)',
+  async (seed) => {
+    expect(await checkModel({ seed })).toEqual([]);
+  },
+);
 
 /**
  * A trim replaces a stream commit with an expiring placeholder, which keeps a delayed append from
@@ -67,7 +70,8 @@ function changeItems(
 ): NonNullable<StreamRun['send']> {
   return (call, link) => {
     const body = call.kind === 'commit' ? decodeTransaction(call.key, call.record) : undefined;
-    if (body === undefined || !isChosen(Buffer.from(call.record).toString())) return link.send(call);
+    if (body === undefined || !isChosen(Buffer.from(call.record).toString()))
+      return link.send(call);
     const items = body.items.map((item) =>
       Buffer.from(item.key).includes(text) ? { ...item, ...change } : item,
     );
@@ -99,7 +103,6 @@ test('with the planted defect that a new stream reuses the old life id, the chec
 });
 
 const isDeletion = (sent: string) => sent.includes('"deleted":true');
-const isSnapshot = (sent: string) => sent.includes('"state":');
 
 const dropAppends = changeItems('stream/s/#at/', { write: undefined }, (sent) => !isDeletion(sent));
 
@@ -112,16 +115,30 @@ const forgetMarks: StreamRun['send'] = (call, link) => {
 };
 
 test.each<[string, string, Omit<ModelRun, 'seed'>]>([
-  ['a deletion takes no position', 'positions-unique', { remove: (kv) => kv.deletePrefix('stream/s/#') }],
-  ['a mark overwrites an append', 'positions-unique', { send: changeItems('#at/', UNCHECKED, isDeletion) }],
-  ['a deletion keeps the snapshot', 'deletions-final', { send: changeItems('#snapshot/', { write: undefined }, isDeletion) }],
-  ['a snapshot ignores the trim point', 'deletions-final', { send: changeItems('#at-oldest', UNCHECKED, isSnapshot) }],
+  [
+    'a deletion takes no position',
+    'positions-unique',
+    { remove: (kv) => kv.deletePrefix('stream/s/#') },
+  ],
+  [
+    'a mark overwrites an append',
+    'positions-unique',
+    { send: changeItems('#at/', UNCHECKED, isDeletion) },
+  ],
+  [
+    'a deletion keeps the snapshot',
+    'deletions-final',
+    { send: changeItems('#snapshot/', { write: undefined }, isDeletion) },
+  ],
+  [
+    'a snapshot ignores the trim point',
+    'deletions-final',
+    { save: (kv, snapshot) => kv.put('stream/s/#snapshot/last', JSON.stringify(snapshot)) },
+  ],
   ['a transaction omits its events', 'appends-kept', { send: dropAppends }],
   ['a checkpoint forgets its marks', 'applied-once', { send: forgetMarks }],
 ])('with the planted defect that %s, the check %s of the model fails', async (_, law, defect) => {
   letDefectPassAssertions();
-  const laws = new Set<string>();
-  for (let seed = 1; seed <= 9 && !laws.has(law); seed += 2)
-    for (const violation of await checkModel({ seed, ...defect })) laws.add(violation.law);
-  expect(laws).toContain(law);
+  const violations = await checkModel({ seed: 1, ...defect });
+  expect(violations.map((violation) => violation.law)).toContain(law);
 });

@@ -11,6 +11,7 @@ import {
   type Stream,
   type StreamEvent,
   type StreamReadOptions,
+  type StreamSnapshot,
 } from '../../../src/index.js';
 import type { Violation } from '../../sim/check/evidence.js';
 import { createStream, type Stream as Random } from '../../sim/world/seed.js';
@@ -23,6 +24,8 @@ import { repeat, type StreamRun } from './laws.js';
 export interface ModelRun extends StreamRun {
   /** Plants a defect: replaces `stream.delete`. */
   readonly remove?: (kv: Kv<string>) => Promise<unknown>;
+  /** Plants a defect: replaces `stream.saveSnapshot`. */
+  readonly save?: (kv: Kv<string>, snapshot: StreamSnapshot<string>) => Promise<unknown>;
 }
 
 const FAULTS = 8;
@@ -91,10 +94,14 @@ class History {
     const seen = new Set(events.map(({ event }) => event.replaceAll('*', '')));
     const lowest = Math.min(...events.map(({ position }) => position));
     for (const [event, { learnedMs, position }] of this.known) {
-      const isInRange = position === undefined ? end - from === Infinity && from === 0 : from <= position && position < end;
+      const isInRange =
+        position === undefined
+          ? end - from === Infinity && from === 0
+          : from <= position && position < end;
       if (learnedMs >= beganMs || !isInRange || seen.has(event)) continue;
       const sentMs = this.sentMs.get(event) as number;
-      const mayRemove = (each: Removal) => each.settledMs >= sentMs && each.oldest > (position ?? 0);
+      const mayRemove = (each: Removal) =>
+        each.settledMs >= sentMs && each.oldest > (position ?? 0);
       if ((position ?? 0) > lowest || !this.removals.some(mayRemove))
         this.report('appends-kept', `a read lacks ${event} at ${position}`);
     }
@@ -105,8 +112,10 @@ class History {
     const isExplained =
       error instanceof StreamTrimmedError ||
       error instanceof StreamConflictError ||
-      (error instanceof StreamReplacedError && /before its deletion|no longer has/.test(error.message)) ||
-      (error instanceof KvError && (error.code !== 'INVALID_ARGUMENT' || error.field === 'snapshot'));
+      (error instanceof StreamReplacedError &&
+        /before its deletion|no longer has/.test(error.message)) ||
+      (error instanceof KvError &&
+        (error.code !== 'INVALID_ARGUMENT' || error.field === 'snapshot'));
     if (!isExplained) this.report('clean-run', String((error as Error).stack));
   }
 }
@@ -119,7 +128,7 @@ class Worker {
     private readonly client: Client,
     private readonly history: History,
     private readonly random: Random,
-    private readonly remove: ModelRun['remove'],
+    private readonly defects: Pick<ModelRun, 'remove' | 'save'>,
   ) {
     this.#stream = client.kv.stream('s');
   }
@@ -136,14 +145,16 @@ class Worker {
       ...upTo(7).map((way) => () => this.#append(way, fact)),
       () => this.#delete(),
       () => this.#trim(fact),
-      () => this.#use(fact, 'snapshot', () => this.#stream.saveSnapshot({ state: fact.event, length: fact.position + 1 })),
+      () => this.#use(fact, 'snapshot', () => this.#saveSnapshot(fact)),
       () => this.#use(fact, 'redact', () => this.#stream.redact(fact.position, `${fact.event}*`)),
       () => this.#loadSnapshot(),
       () => this.read({ reverse: random.chance(0.5) }),
       () => this.#readPage(fact),
       () => this.#watch(fact),
     ];
-    return random.pick<() => Promise<unknown>>(calls)().catch((error: unknown) => history.checkError(error));
+    return random
+      .pick<() => Promise<unknown>>(calls)()
+      .catch((error: unknown) => history.checkError(error));
   }
 
   async read(options: StreamReadOptions, from = 0, end = Infinity): Promise<string[]> {
@@ -164,7 +175,10 @@ class Worker {
     const [{ kv }, stream, beganMs] = [this.client, this.#stream, this.#nowMs];
     const events = upTo(1 + random.below(3)).map((n) => `e${history.sentMs.size + n}`);
     for (const event of events) history.sentMs.set(event, beganMs);
-    const expected = way < 2 ? undefined : random.pick([0, fact.position + 1, way > 4 ? undefined : await stream.length()]);
+    const expected =
+      way < 2
+        ? undefined
+        : random.pick([0, fact.position + 1, way > 4 ? undefined : await stream.length()]);
     let result: { readonly appended: boolean; readonly length?: number };
     if (way < 4) result = await stream.append(events, { expected });
     else if (way === 4) {
@@ -182,10 +196,13 @@ class Worker {
       result = { appended: true };
     }
     if (!result.appended) return events.forEach((event) => history.refused.add(event));
-    const start = result.length === undefined ? expected || undefined : result.length - events.length;
-    if (expected && start !== expected) history.report('positions-unique', `${events[0]} ignored expected`);
+    const start =
+      result.length === undefined ? expected || undefined : result.length - events.length;
+    if (expected && start !== expected)
+      history.report('positions-unique', `${events[0]} ignored expected`);
     if (expected === fact.position + 1) history.checkNotDeleted(fact.event, beganMs, 'expected');
-    for (const [n, event] of events.entries()) history.learn(event, start === undefined ? start : start + n);
+    for (const [n, event] of events.entries())
+      history.learn(event, start === undefined ? start : start + n);
   }
 
   /** Records a call that may remove the events before `oldest`. */
@@ -198,16 +215,26 @@ class Worker {
 
   #delete(): Promise<void> {
     return this.#recordRemoval(Infinity, async (removal) => {
-      await (this.remove ? this.remove(this.client.kv) : this.#stream.delete());
+      await (this.defects.remove?.(this.client.kv) ?? this.#stream.delete());
       removal.deletedMs = this.#nowMs;
     });
   }
 
   #trim({ position }: Fact): Promise<void> {
-    const rule = this.random.pick([{ before: position }, { keepLast: 0 }, { keepLast: 3 }, { olderThanMs: 50 }]);
+    const rule = this.random.pick([
+      { before: position },
+      { keepLast: 0 },
+      { keepLast: 3 },
+      { olderThanMs: 50 },
+    ]);
     return this.#recordRemoval(rule.before ?? Infinity, async (removal) => {
       removal.oldest = Math.min(removal.oldest, (await this.#stream.trim(rule)).oldest);
     });
+  }
+
+  #saveSnapshot({ event, position }: Fact): Promise<unknown> {
+    const snapshot = { state: event, length: position + 1 };
+    return this.defects.save?.(this.client.kv, snapshot) ?? this.#stream.saveSnapshot(snapshot);
   }
 
   async #loadSnapshot(): Promise<void> {
@@ -225,7 +252,9 @@ class Worker {
       [{ reverse: true, from: position }, 0, position + 1],
       [{ reverse: true, ...(cursor ? { cursor } : { before: position }) }, 0, position],
     ]);
-    return this.#use(fact, JSON.stringify(options), () => this.read({ ...options, limit }, from, end));
+    return this.#use(fact, JSON.stringify(options), () =>
+      this.read({ ...options, limit }, from, end),
+    );
   }
 
   async #watch(fact: Fact): Promise<void> {
@@ -253,7 +282,7 @@ class Worker {
   }
 }
 
-export function checkModel({ seed, send, remove }: ModelRun): Promise<Violation[]> {
+export function checkModel({ seed, send, ...defects }: ModelRun): Promise<Violation[]> {
   return withSimCluster(3, {}, async (sim) => {
     const random = createStream(seed, 'stream model');
     const history = new History(sim);
@@ -261,7 +290,11 @@ export function checkModel({ seed, send, remove }: ModelRun): Promise<Violation[
     const kv = await sim.connect();
     let isOver = false;
     // With every other seed, scans see transactions half applied.
-    if (seed % 2 === 0) delayIntents(() => random.chance(0.1), () => sim.sleep(random.below(30)));
+    if (seed % 2 === 0)
+      delayIntents(
+        () => random.chance(0.1),
+        () => sim.sleep(random.below(30)),
+      );
     const consume = (own: Kv<string>) =>
       own.stream<string>('s').consume('c', {
         leaseMs: 300,
@@ -271,13 +304,18 @@ export function checkModel({ seed, send, remove }: ModelRun): Promise<Violation[
     const start = async (): Promise<void> => {
       const client = await startClient(sim, `w${seed}-${clients.length}`, (call, link) => {
         const pass = () => (send ? send(call, link) : link.send(call));
-        if (writesKey(call, 's/#') && random.chance(0.15)) void sim.sleep(random.below(60)).then(pass);
+        if (writesKey(call, 's/#') && random.chance(0.15))
+          void sim.sleep(random.below(60)).then(pass);
         else pass();
       });
       clients.push(client);
       consume(client.kv);
-      const worker = new Worker(client, history, random, remove);
-      void repeat(client, () => isOver, () => worker.step());
+      const worker = new Worker(client, history, random, defects);
+      void repeat(
+        client,
+        () => isOver,
+        () => worker.step(),
+      );
     };
     // The consumer gets its checkpoint first, so that it must account for every event.
     history.sentMs.set('first', 0);
@@ -292,7 +330,8 @@ export function checkModel({ seed, send, remove }: ModelRun): Promise<Violation[
       const victim = random.pick(clients.slice(-5));
       const heal = injectRandomFault(sim, random, victim, () => {
         for (const removal of history.removals)
-          if (removal.client === victim) removal.settledMs = Math.min(removal.settledMs, sim.wallMs + SETTLING_MS);
+          if (removal.client === victim)
+            removal.settledMs = Math.min(removal.settledMs, sim.wallMs + SETTLING_MS);
         return start();
       });
       await sim.sleep(random.pick([10, 200]));
@@ -303,13 +342,14 @@ export function checkModel({ seed, send, remove }: ModelRun): Promise<Violation[
     if (history.violations.length > 0) return history.violations;
     const deletions = history.removals.filter(({ deletedMs }) => deletedMs).length;
     if (deletions < 3 || history.known.size < 30) throw new Error('too few calls have succeeded');
-    const reader = new Worker({ ...(clients[0] as Client), kv }, history, random, undefined);
+    const reader = new Worker({ ...(clients[0] as Client), kv }, history, random, {});
     const left = await reader.read({});
     await using last = consume(kv);
     await waitForLag(sim, last);
     await checkApplied(kv, history, left, (await last.status()).missed);
     for (const event of history.refused)
-      if (history.known.has(event)) history.report('appends-kept', `${event} was refused, but stored`);
+      if (history.known.has(event))
+        history.report('appends-kept', `${event} was refused, but stored`);
     return history.violations;
   });
 }
@@ -323,8 +363,11 @@ async function checkApplied(kv: Kv<string>, history: History, left: string[], mi
     history.learn(event, (previous = position));
   }
   const events = new Set(applied.map(({ event }) => event.event.replaceAll('*', '')));
-  for (const event of left) if (!events.has(event)) history.report('applied-once', `${event} was skipped`);
-  const { deletions } = JSON.parse((await kv.get('stream/s/#at-oldest')) as string) as { deletions: number };
+  for (const event of left)
+    if (!events.has(event)) history.report('applied-once', `${event} was skipped`);
+  const { deletions } = JSON.parse((await kv.get('stream/s/#at-oldest')) as string) as {
+    deletions: number;
+  };
   const total = (await kv.stream('s').length()) - deletions;
   if (applied.length + missed !== total || total < history.known.size)
     history.report('applied-once', `${applied.length} applied and ${missed} missed of ${total}`);
