@@ -394,6 +394,19 @@ describe('stream.delete', () => {
       ]);
     }));
 
+  test('goes on although appends overtake it for longer than its timeout', () =>
+    withThreeNodes(async (kv, sim) => {
+      const stream = kv.stream('s');
+      await stream.append([0]);
+      const untilMs = sim.wallMs + 1_000;
+      const client = await startClient(sim, 'deleting', (call, link) => {
+        if (call.kind !== 'commit' || sim.wallMs > untilMs) return link.send(call);
+        void stream.append([0]).then(() => link.send(call));
+      });
+      await client.kv.with({ timeoutMs: 300 }).stream('s').delete();
+      expect(await eventsOf(stream.read())).toEqual([]);
+    }));
+
   test.each([1, 4])('does not starve beside %i busy appenders', (count) =>
     withThreeNodes(async (kv, sim) => {
       const over = new AbortController();

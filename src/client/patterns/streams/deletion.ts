@@ -5,6 +5,7 @@
 // erased, or after it and stays. No position is used twice.
 
 import { NO_BYTES } from '../../../core/bytes.js';
+import { MAX_TIMEOUT_MS } from '../../../core/limits.js';
 import type { TransactionItem } from '../../../core/transactions/transaction.js';
 import { jsonCodec } from '../../api/codecs/codec.js';
 import { toPartialFailure } from '../../api/failures.js';
@@ -50,7 +51,8 @@ export async function deleteStream(log: CommitLog, signal: AbortSignal | undefin
 
 /** Returns the new trim point. A stream that is empty already gets no further mark. */
 async function writeMark(log: CommitLog, permit: DeletionPermit): Promise<TrimPoint> {
-  const retry = permit.createRetryContext();
+  const untilMs = log.connection.nowMs() + MAX_TIMEOUT_MS;
+  let retry = permit.createRetryContext();
   for (let likelyLength = 0; ;) {
     const options = { timeoutMs: Math.ceil(retry.nextTimeoutMs()), signal: retry.signal };
     const [last, entry] = await Promise.all([
@@ -72,10 +74,14 @@ async function writeMark(log: CommitLog, permit: DeletionPermit): Promise<TrimPo
       ),
       ...(last ? cutOffCommits(log, last) : []),
     ];
-    if ((await permit.commit(items)).kind === 'committed') return trimPoint;
+    const outcome = await permit.commit(items);
+    if (outcome.kind === 'committed') return trimPoint;
     // A scan may not show a transaction's commit yet.
     likelyLength = end + 1;
-    await retry.backOff();
+    // A transaction yields to a concurrent append, so it must find a gap between the appends. That
+    // takes many attempts: they need no pause, and each gets a new timeout.
+    if (outcome.item !== items[0]) await retry.backOff();
+    else if (log.connection.nowMs() < untilMs) retry = permit.createRetryContext();
   }
 }
 
