@@ -62,7 +62,7 @@ async function writeMark(log: CommitLog, permit: DeletionPermit): Promise<TrimPo
     const end = last?.end ?? 0;
     const isEmpty = last === undefined || last.isMark;
     const stored = toTrimPoint(last && entry?.value);
-    const trimPoint = isEmpty ? stored : movePastMark(stored, end);
+    const trimPoint = isEmpty ? stored : movePastMark(stored, last);
     const [mark, moved] = [encodeMark(last, log.connection.stamp()), jsonCodec.encode(trimPoint)];
     const items = [
       log.item(formatCommitKey(end), ABSENT, isEmpty ? undefined : { kind: 'put', value: mark }),
@@ -85,9 +85,11 @@ async function writeMark(log: CommitLog, permit: DeletionPermit): Promise<TrimPo
   }
 }
 
-function movePastMark({ cleared, deletions }: TrimPoint, position: number): TrimPoint {
-  const first = position + 1;
-  return { oldest: first, start: position, cleared, first, deletions: deletions + 1 };
+function movePastMark(trimPoint: TrimPoint, { start, end }: Commit): TrimPoint {
+  // The mark's transaction itself empties position 0.
+  const cleared = start === 0 ? end : trimPoint.cleared;
+  const first = end + 1;
+  return { oldest: first, start: end, cleared, first, deletions: trimPoint.deletions + 1 };
 }
 
 /**
