@@ -218,6 +218,22 @@ test('a redaction can replace, but not delete, the snapshot that trimmed events 
     expect(await stream.loadSnapshot()).toEqual({ state: 'clean', length: 3 });
   }));
 
+test.each([
+  ['replaced by a shorter one', { snapshot: { state: 2, length: 2 } }],
+  ['deleted, and followed by a shorter one', {}],
+])('a trim is refused while the snapshot that it may rely on is %s', (_, options) =>
+  withThreeNodes(async (kv) => {
+    const stream = kv.stream<number, number>('s');
+    await appendCommits(stream, 4);
+    await stream.saveSnapshot({ state: 4, length: 4 });
+    await stream.redact(0, 0, options);
+    await stream.saveSnapshot({ state: 3, length: 3 });
+    await expect(stream.trim({ before: 4 })).rejects.toMatchObject({ code: 'REFUSED' });
+    await stream.saveSnapshot({ state: 4, length: 4 });
+    expect(await stream.trim({ before: 4 })).toEqual({ removed: 4, oldest: 4 });
+  }),
+);
+
 test('paging backward ends with an empty page, whether or not the stream is trimmed', () =>
   withThreeNodes(async (kv) => {
     const stream = kv.stream<number>('s');

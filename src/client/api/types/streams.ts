@@ -34,7 +34,7 @@ export interface Stream<E, S = unknown, V = unknown, In = never> {
   /**
    * Removes the oldest events. Positions, the length and the snapshot do not change. If the call
    * fails, repeat it.
-   * @throws REFUSED if a redaction has deleted the snapshot, and none was saved since.
+   * @throws REFUSED if a redaction has deleted or shortened the snapshot, until it is saved again.
    */
   trim(options: TrimOptions): Promise<Trimmed>;
   /**

@@ -258,8 +258,9 @@ async function endAtWrongLength(
       const trimPoint = await (readingTrimPoint ??= log.readTrimPoint(options));
       // After a deletion, an append that expects 0 is stored behind the mark.
       const position = expected || trimPoint.first;
+      const isMark = position === trimPoint.first - 1;
       // The id was removed with its commit, so `appended: false` could be wrong.
-      if (position < trimPoint.start && position !== trimPoint.first - 1)
+      if (position < trimPoint.start && !isMark)
         throw createRemovedError('expected', log.name, position, trimPoint);
       commit = await readCommit(position);
     }

@@ -60,27 +60,25 @@ async function writeMark(log: CommitLog, permit: DeletionPermit): Promise<TrimPo
       log.trimPoints.getEntry(TRIM_POINT_KEY, options),
     ]);
     const end = last?.end ?? 0;
-    const isEmpty = last === undefined || last.isMark;
     const stored = toTrimPoint(last && entry?.value);
-    const trimPoint = isEmpty ? stored : movePastMark(stored, last);
-    const [mark, moved] = [encodeMark(last, log.connection.stamp()), jsonCodec.encode(trimPoint)];
-    const items = [
-      log.item(formatCommitKey(end), ABSENT, isEmpty ? undefined : { kind: 'put', value: mark }),
-      log.item(SNAPSHOT_KEY, NO_BYTES, DELETE_WRITE),
-      log.item(
-        TRIM_POINT_KEY,
-        expectVersion(entry?.version),
-        last ? (isEmpty ? undefined : { kind: 'put', value: moved }) : DELETE_WRITE,
-      ),
-      ...(last ? cutOffCommits(log, last) : []),
-    ];
+    const trimPoint = last && !last.isMark ? movePastMark(stored, last) : stored;
+    let next = log.item(formatCommitKey(end), ABSENT);
+    let point = log.item(TRIM_POINT_KEY, expectVersion(entry?.version));
+    if (last === undefined) {
+      point = { ...point, write: DELETE_WRITE };
+    } else if (!last.isMark) {
+      next = { ...next, write: { kind: 'put', value: encodeMark(last, log.connection.stamp()) } };
+      point = { ...point, write: { kind: 'put', value: jsonCodec.encode(trimPoint) } };
+    }
+    const items = [next, log.item(SNAPSHOT_KEY, NO_BYTES, DELETE_WRITE), point];
+    if (last) items.push(...cutOffCommits(log, last));
     const outcome = await permit.commit(items);
     if (outcome.kind === 'committed') return trimPoint;
     // A scan may not show a transaction's commit yet.
     likelyLength = end + 1;
     // A transaction yields to a concurrent append, so it must find a gap between the appends. That
     // takes many attempts: they need no pause, and each gets a new timeout.
-    if (outcome.item !== items[0]) await retry.backOff();
+    if (outcome.item !== next) await retry.backOff();
     else if (log.connection.nowMs() < untilMs) retry = permit.createRetryContext();
   }
 }

@@ -49,7 +49,8 @@ export async function trimStream(unbounded: CommitLog, options: TrimOptions): Pr
     const move = (stored: StoredTrimPoint | undefined): StoredTrimPoint | undefined => {
       const current = toTrimPoint(stored);
       removed = Math.max(oldest - current.oldest, 0);
-      if (removed > 0 && current.awaitsSnapshot) throw createNoSnapshotError(log.name);
+      if (removed > 0 && current.awaitsSnapshot)
+        throw createNoSnapshotError(log.name, current.awaitsSnapshot);
       return removed === 0 ? stored : { ...current, oldest, start };
     };
     trimPoint = toTrimPoint((await log.trimPoints.atomic(TRIM_POINT_KEY, move, { signal })).value);
@@ -67,9 +68,11 @@ export async function trimStream(unbounded: CommitLog, options: TrimOptions): Pr
   return { removed, oldest: trimPoint.oldest };
 }
 
-function createNoSnapshotError(stream: string): KvError {
-  const message = `A redaction has deleted the snapshot of the stream ${JSON.stringify(stream)}, so a trim would lose the state of its events. Nothing was trimmed.`;
-  return new KvError('REFUSED', message, { advice: 'Call saveSnapshot, and trim again.' });
+function createNoSnapshotError(stream: string, length: number): KvError {
+  const message = `A redaction has deleted or shortened the snapshot of the stream ${JSON.stringify(stream)}, so a trim would lose the state of its events. Nothing was trimmed.`;
+  return new KvError('REFUSED', message, {
+    advice: `Call saveSnapshot with a length of at least ${length}, and trim again.`,
+  });
 }
 
 /** Returns the position of the first event that is at most `ageMs` old, or else `length`. */

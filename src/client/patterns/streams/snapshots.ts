@@ -25,7 +25,7 @@ export async function saveSnapshot(unbounded: CommitLog, snapshot: Snapshot): Pr
     // A mark without its trim point has just been purged.
     if (last?.isMark && trimPoint.oldest < last.end) throw log.createRecreatedError();
     if (stored === undefined || stored.length <= snapshot.length)
-      putSnapshot(log, tx, trimPoint, snapshot);
+      replaceSnapshot(log, tx, trimPoint, stored, snapshot);
   });
 }
 
@@ -55,15 +55,14 @@ export async function redactEvent(
     if (cleaned) {
       if (cleaned.length < oldest)
         throw createRemovedError('snapshot', log.name, cleaned.length, trimPoint);
-      putSnapshot(log, tx, trimPoint, cleaned);
+      replaceSnapshot(log, tx, trimPoint, stored, cleaned);
     } else if (stored && stored.length > position) {
       if (oldest > first)
         throw invalidArgument(
           'snapshot',
           `is required, because the snapshot of the stream ${stream} covers this event, and is the only record of the trimmed ones. Nothing was changed. Call loadSnapshot, remove the event's data from its state, and pass it as { snapshot }`,
         );
-      tx.in(log.snapshots).delete(SNAPSHOT_KEY);
-      tx.in(log.trimPoints).put(TRIM_POINT_KEY, { ...trimPoint, awaitsSnapshot: true });
+      replaceSnapshot(log, tx, trimPoint, stored, undefined);
     }
   });
 }
@@ -83,8 +82,18 @@ async function readState(log: CommitLog, tx: Transaction) {
   return { trimPoint: toTrimPoint(trimPoint), stored };
 }
 
-function putSnapshot(log: CommitLog, tx: Transaction, point: TrimPoint, snapshot: Snapshot): void {
-  tx.in(log.snapshots).put(SNAPSHOT_KEY, snapshot);
-  if (point.awaitsSnapshot)
-    tx.in(log.trimPoints).put(TRIM_POINT_KEY, { ...point, awaitsSnapshot: undefined });
+/** Stores or deletes the snapshot, and records whether trims must wait for a longer one. */
+function replaceSnapshot(
+  log: CommitLog,
+  tx: Transaction,
+  trimPoint: TrimPoint,
+  stored: Snapshot | undefined,
+  next: Snapshot | undefined,
+): void {
+  if (next) tx.in(log.snapshots).put(SNAPSHOT_KEY, next);
+  else tx.in(log.snapshots).delete(SNAPSHOT_KEY);
+  const longest = Math.max(stored?.length ?? 0, trimPoint.awaitsSnapshot ?? 0);
+  const awaitsSnapshot = (next?.length ?? 0) < longest ? longest : undefined;
+  if (awaitsSnapshot !== trimPoint.awaitsSnapshot)
+    tx.in(log.trimPoints).put(TRIM_POINT_KEY, { ...trimPoint, awaitsSnapshot });
 }

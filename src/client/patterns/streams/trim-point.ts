@@ -11,8 +11,11 @@ export interface TrimPoint {
   readonly first: number;
   /** How many marks lie before `first`. */
   readonly deletions: number;
-  /** Set from the redaction that has deleted the snapshot until another is saved. */
-  readonly awaitsSnapshot?: true | undefined;
+  /**
+   * The length of a snapshot that a redaction has deleted or shortened. A trim may rely on it, so
+   * none runs until one of this length is saved.
+   */
+  readonly awaitsSnapshot?: number | undefined;
 }
 
 /** Older SDKs store only the first three fields. */
