@@ -34,7 +34,7 @@ export const GATEWAY_ERRORS = {
   HELD: { status: 409, retryable: true, advice: 'Try again later, or wait with ?wait=30s.' },
   LOST: { status: 409, advice: 'Nothing was written. Read the current state before you retry.' },
   TRIMMED: { status: 410, advice: 'Continue from the position in `oldest`.' },
-  REPLACED: { status: 410, advice: 'Read the stream again without the cursor.' },
+  REPLACED: { status: 410, advice: 'Read the stream again without a cursor or a position.' },
   TOO_LARGE: { status: 413, advice: 'Nothing was changed. Send less data per request.' },
   KEY_REUSED: {
     status: 422,
@@ -137,7 +137,9 @@ function chooseAdvice(view: ErrorView, hasIdempotencyKey: boolean): string {
       !hasIdempotencyKey &&
       'To find out, pass requestId to `kvctl outcome` within a minute.',
     code === 'FORBIDDEN' && NAMESPACE_ADVICE,
-    ADVICE_BY_CODE[code] ?? advice.replace(/timeoutMs|the timeout/, "the gateway's --timeout"),
+    // Only an operator can mend a stream.
+    (advice.includes('kvctl stream repair') ? undefined : ADVICE_BY_CODE[code]) ??
+      advice.replace(/timeoutMs|the timeout/, "the gateway's --timeout"),
   ]
     .filter(Boolean)
     .join(' ');

@@ -39,6 +39,7 @@ export const ADVICE: readonly Advice[] = [
     words: /kvctl stream repair|--keep \$/,
     tests: {
       'cli/commands/coordination/stream.ts': STREAM_REPAIR,
+      'cli/gateway/problem.ts': STREAM_REPAIR,
       'cli/commands/coordination/stream-repair.ts': STREAM_REPAIR,
       'src/client/patterns/streams/commit-log.ts': STREAM_REPAIR,
     },
@@ -70,6 +71,10 @@ export const ADVICE: readonly Advice[] = [
     words: /--replace\b(?!-)/,
     tests: {
       'cli/commands/backup/restore-conflicts.ts': keys('options that each do what they say'),
+      'cli/commands/backup/restore-consumers.ts': [
+        'features/streams/restores',
+        'an interrupted --replace',
+      ],
       'cli/commands/backup/restore.ts': keys('a way to set a key back'),
       'cli/commands/backup/restore-run.ts': keys('options that each do what they say'),
     },

@@ -13,6 +13,8 @@ const CAUSES = {
   writtenAfterBackup: 'These keys were written after the backup.',
 };
 
+export const STREAM_ADVICE = 'Only --replace restores a stream that was deleted or trimmed.';
+
 /** Counts keys, and remembers the first one as an example for messages. */
 export class KeyCounter {
   count = 0;
@@ -44,7 +46,7 @@ export class RestoreConflicts {
    * Builds an error that explains where the keys came from, and what each way of proceeding would
    * lose.
    */
-  toError(cause: keyof typeof CAUSES): CommandFailure {
+  toError(cause: keyof typeof CAUSES, hasStreams: boolean): CommandFailure {
     const { differing, extra } = this;
     const replaceEffects = [
       ...(differing.count > 0 ? [`rolls back ${differing.text}`] : []),
@@ -60,6 +62,7 @@ export class RestoreConflicts {
       `  --replace    ${replaceEffects.join(', and ')}. Their current values are lost unless you save them first with kvctl export.`,
       `  --missing    keeps the existing keys, and ${missingEffect}.`,
       '  --to PREFIX  restores under another prefix, so you can compare and merge manually.',
+      ...(hasStreams ? [STREAM_ADVICE] : []),
     ];
     const message = `the cluster has ${formatItems(this.count, 'key')} that the backup does not contain or has a different value for`;
     return new CommandFailure(EXIT.conflict, 'OTHER_DATA', message, advice.join('\n  '));

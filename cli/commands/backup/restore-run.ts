@@ -79,8 +79,8 @@ export async function checkRestore(job: RestoreJob): Promise<RestorePlan> {
   }
   if (job.onConflict === 'replace') await throwIfOnlyDeleting(job, unrestorable);
   if (conflicts.count > 0) {
-    if (job.from !== job.to) throw conflicts.toError('otherPrefix');
-    throw conflicts.toError(isInPlace(job) ? 'writtenAfterBackup' : 'otherCluster');
+    if (job.from !== job.to) throw conflicts.toError('otherPrefix', !!streams);
+    throw conflicts.toError(isInPlace(job) ? 'writtenAfterBackup' : 'otherCluster', !!streams);
   }
   await checkConsumers(job, streams);
   return { keys, streams };

@@ -33,6 +33,7 @@ import {
   printBackupList,
 } from './inspect.js';
 import { giveUpOption, withBackupContext, type BackupContext } from './backup-context.js';
+import { STREAM_ADVICE } from './restore-conflicts.js';
 import { RestoreTally, type RestoreJob } from './restore-job.js';
 import { previewRestore, checkRestore, restoreKeys } from './restore-run.js';
 import {
@@ -319,6 +320,7 @@ async function restoreToCluster(
   }
   if (keyCount === 0) note('warning: the backup has no keys. Check that it is the right backup.');
   else if (options.missing) noteUnrestoredKeys(tally, options);
+  if (options.missing && plan.streams && tally.notRestored.count > 0) note(STREAM_ADVICE);
 }
 
 function printCounts(

@@ -186,7 +186,7 @@ function choosePart(
   const choices = listed.map(({ first, last }) => {
     const events = formatItems(last.end - first.oldest, 'event');
     const times = `${writtenAt(first.appended)} to ${writtenAt(last.appended)}`;
-    return `  --keep ${first.start}  ${events} before position ${last.end}, appended ${times}`;
+    return `  --keep ${first.start}  ${events}, from position ${first.oldest} on, appended ${times}`;
   });
   const advice = [
     'Nothing was changed. If a backup has the missing keys, restore them with --missing instead.',

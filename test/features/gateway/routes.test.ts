@@ -217,6 +217,11 @@ test('a cursor pages through a stream, and is refused once the stream was delete
     status: 410,
     json: { code: 'REPLACED' },
   });
+  expect(await readCart('from=0')).toMatchObject({ status: 410, json: { code: 'REPLACED' } });
+  await kv.deletePrefix('stream/cart/#at-oldest');
+  expect((await readCart('')).json).toMatchObject({
+    advice: expect.stringContaining('kvctl stream repair cart'),
+  });
 });
 
 /**

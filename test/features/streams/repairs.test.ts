@@ -116,6 +116,23 @@ test('whatever keys a stream has, one repair makes it usable, and prints each ev
     }
   }));
 
+test.each<[string, Key[]]>([
+  ['a gap', [commit('a', 0), commit('a', 2)]],
+  ['only a placeholder', [at(0, '')]],
+])('the status of a consumer shows a stream with %s as failing, until the repair', (_, keys) =>
+  withThreeNodes(async (kv, sim) => {
+    await kv.namespace('stream/s/#').putMany(keys);
+    await using consumer = kv.streams('').consume('c', { handle() {}, onError() {} });
+    expect(await consumer.status()).toMatchObject({
+      failing: 1,
+      lastError: { stream: 's', message: expect.stringContaining('kvctl stream repair s') },
+    });
+    await repair(kv, keys.length > 1 ? 0 : undefined);
+    await waitForLag(sim, consumer);
+    expect(await consumer.status()).toMatchObject({ failing: 0 });
+  }),
+);
+
 test('after a repair has shortened a stream, a consumer gets the events that take the free positions', () =>
   withThreeNodes(async (kv, sim) => {
     const [stream, seen] = [kv.stream<number>('s'), [] as number[]];

@@ -5,8 +5,10 @@
 // (a *denial*) cannot be stored there, because the consumer lacks permission to write the
 // checkpoint. Denials are therefore read from separate keys.
 
+import { KvError } from '../../../../core/errors.js';
 import type { ConsumerFailure, ConsumerStatus } from '../../../api/types/streams.js';
 import type { CommitLog } from '../commit-log.js';
+import type { Commit } from '../commit.js';
 import { resolveCheckpoint, skipTo, type Checkpoint } from './checkpoint.js';
 import { formatCheckpointVersion, type ConsumerKeys } from './consumer-keys.js';
 
@@ -31,10 +33,20 @@ export async function readStatus<V>(
   const failureOfAllStreams = unstoredDenial ?? storedDenials?.get(keys.scopeDenialKey)?.failure;
   const readProgress = async (log: CommitLog) => {
     const entry = await keys.checkpointsOf(log).getEntry(keys.checkpointKey);
-    const last = await log.findLast();
-    if (last === undefined && !entry?.value.restoring) return undefined;
-    let checkpoint = entry?.value as Checkpoint;
-    if (last && !entry?.value.restoring) {
+    let checkpoint: Checkpoint = entry?.value ?? { position: 0 };
+    let last: Commit | undefined;
+    try {
+      last = await (checkpoint.restoring ? log.findLast() : log.findEnd());
+      if (last === undefined && !checkpoint.restoring) return undefined;
+    } catch (error) {
+      if (!(error instanceof KvError) || error.code !== 'INVALID_ARGUMENT') throw error;
+      // The stream is damaged, so the consumer may have no checkpoint in which to record that.
+      const { failure, restoring } = checkpoint;
+      const { sinceMs } = failure ?? { sinceMs: log.connection.stamp().wallMs };
+      const message = `${error.message} ${error.advice}`;
+      if (!restoring) checkpoint = { ...checkpoint, failure: { message, sinceMs } };
+    }
+    if (last && !checkpoint.restoring) {
       // The stored checkpoint may be missing, or be from an earlier life of the stream.
       checkpoint = await resolveCheckpoint(log, entry?.value, last, startsAfter);
       // Deleted events and marks are no lag.
