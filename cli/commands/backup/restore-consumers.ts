@@ -134,8 +134,9 @@ export async function resumeConsumers(
 ): Promise<void> {
   const resume = async (pair: CheckpointPair): Promise<void> => {
     const { latin1Key, left: saved, right: current, stream } = pair;
-    // A consumer that has begun a stream during its restore has not seen any event twice.
+    // The backup has neither this checkpoint nor its stream, so the checkpoint is deleted.
     const isObsolete = job.onConflict === 'replace' && !saved && !stream.last;
+    // Any other checkpoint that is not paused belongs to a running consumer, and stays.
     const isOwn = (checkpoint: Checkpoint | undefined): boolean =>
       !checkpoint || isObsolete || mayResume(job, checkpoint);
     if (!isOwn(parseCheckpoint(current?.value))) {

@@ -12,7 +12,10 @@ import { KEY_HOLD_MS } from './commit.js';
 import { removeCommits } from './retention.js';
 import { toTrimPoint, TRIM_POINT_KEY } from './trim-point.js';
 
-/** An append may follow a mark until one hold after its last write. The rest is for clock skew. */
+/**
+ * An append can follow a mark for up to `KEY_HOLD_MS` after the mark was last written. The rest allows
+ * for clock skew.
+ */
 export const MIN_PURGE_AGE_MS = 2 * KEY_HOLD_MS;
 
 /** The transaction's other keys are the mark, the key after it, position 0 and the trim point. */
