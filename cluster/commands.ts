@@ -11,7 +11,11 @@ import { LOCAL_KVCTL } from '../cli/output/launcher.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
-import { gatewayPortOption, runGateway } from '../cli/commands/gateway/gateway.js';
+import {
+  gatewayInsecureOption,
+  gatewayPortOption,
+  runGateway,
+} from '../cli/commands/gateway/gateway.js';
 import { buildKvctlSettings } from './node-view.js';
 import { withConsoleOptions } from '../cli/commands/diagnose/ui.js';
 import { runPartitionDemo } from './demo/demo.js';
@@ -235,8 +239,9 @@ function addInspectionCommands(program: Command): void {
     .command('gateway')
     .description('serve the HTTP API on 127.0.0.1 until Ctrl-C')
     .addOption(gatewayPortOption())
-    .action(({ port }: { port: number }) =>
-      runGateway(buildKvctlSettings(requireState(createContext(program))), { port }),
+    .addOption(gatewayInsecureOption())
+    .action((flags: { port: number; insecure?: true }) =>
+      runGateway(buildKvctlSettings(requireState(createContext(program))), flags),
     );
   defineCommand(program, 'demo', 'isolate a node during writes, then watch it catch up')
     .option('--growth', 'instead, grow from one node to five and shrink back, under load')

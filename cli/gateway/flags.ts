@@ -10,6 +10,8 @@ export interface GatewayFlags {
   readonly tlsKey?: string;
   readonly clientCa?: string;
   readonly behindTlsProxy?: true;
+  /** Lets callers on loopback use the gateway's identity without authentication. */
+  readonly insecure?: true;
   readonly metricsPort?: { readonly host: string; readonly port: number };
   readonly idleTimeout: number;
   /** How long the result of a request with an Idempotency-Key is kept. */

@@ -1,6 +1,7 @@
 // Decides where the gateway may listen, and which web pages may use it.
 
 import type { IncomingMessage } from 'node:http';
+import type { Identity } from '../../src/wire/tls/identity.js';
 import { usageError } from '../output/failure.js';
 import type { GatewayFlags } from './flags.js';
 import { HttpError } from './problem.js';
@@ -31,6 +32,22 @@ export function checkListenFlags(flags: GatewayFlags): void {
   throw usageError(
     `--host ${host}: anyone who can reach this address could act with the gateway's identity`,
     `Add ${TLS_FLAGS}, or use --tokens with HTTPS, or ${loopback}.`,
+  );
+}
+
+/** Throws if every local user would get the rights of `identity`, unless `--insecure` allows it. */
+export function checkCallersAuthenticate(
+  { tokens, clientCa, insecure }: GatewayFlags,
+  identity: Identity | undefined,
+): void {
+  const authenticates = (tokens ?? clientCa) !== undefined;
+  if (insecure && authenticates)
+    throw usageError('--insecure: has no effect with --tokens or --client-ca', 'Remove it.');
+  if (insecure || authenticates || identity === undefined) return;
+  const { name, role } = identity.holder;
+  throw usageError(
+    `every user of this machine could act as ${name}, with the role ${role}`,
+    'Run `kvctl gateway --tokens FOLDER` without --identity (see `kvctl token add --help`). If every local process may have these rights, as in a pod, add --insecure.',
   );
 }
 

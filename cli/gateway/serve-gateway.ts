@@ -25,7 +25,7 @@ import { HttpsFiles } from './https-files.js';
 import { AdmissionControl } from './admission.js';
 import { formatGatewayMetrics, LinkMonitor } from './monitor.js';
 import { RouteMetrics } from './route-metrics.js';
-import { checkListenFlags } from './security.js';
+import { checkCallersAuthenticate, checkListenFlags } from './security.js';
 import { WritePhases } from './write-phases.js';
 
 /** How often the files, the clients' certificates and the links to the nodes are checked. */
@@ -36,6 +36,7 @@ const CHECK_INTERVAL_MS = 1_000;
  */
 export async function serveGateway(settings: Settings, flags: GatewayFlags): Promise<void> {
   checkListenFlags(flags);
+  checkCallersAuthenticate(flags, settings.identity?.identity);
   const https = HttpsFiles.load(flags, settings.identity?.identity);
   const log = new GatewayLog(createNodeLog({ logLevel: 'info', logFormat: 'json' }), systemTimers);
   ignoreServerSignals((signal) => {

@@ -17,7 +17,8 @@ spec:
           # This makes it a sidecar, which starts before the application and stops after it.
           restartPolicy: Always
           image: QUORATE_IMAGE
-          args: [gateway, --port, '7100', --identity, /etc/quorate/identity.pem]
+          # --insecure lends the identity to every container of this pod. No other pod can connect.
+          args: [gateway, --port, '7100', --identity, /etc/quorate/identity.pem, --insecure]
           # An httpGet probe cannot reach the pod's loopback address.
           startupProbe:
             exec:

@@ -36,7 +36,10 @@ export interface EmbeddedNodeOptions {
    * Default: none.
    */
   readonly identity?: string | undefined;
-  /** Explicitly allows connections without TLS. Default: false. */
+  /**
+   * Lets anyone who can reach the node read and write without TLS. A node without an `identity`
+   * requires it, unless it listens only on loopback. Default: false.
+   */
   readonly insecure?: boolean | undefined;
   /** This node's ID in `members`. Default: the name in the identity file. */
   readonly node?: string | undefined;

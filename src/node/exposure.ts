@@ -11,10 +11,9 @@ import type { Log } from '../io/ports/log.js';
 import { syncFolder } from '../io/sync-folder.js';
 import { systemTimers, type CancelTimer } from '../io/ports/timers.js';
 import type { IdentityReport } from '../wire/messages/reports.js';
-import { LOOPBACK } from '../wire/server/listen.js';
+import { LOOPBACK, resolveAddresses } from '../wire/server/listen.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 import { checkNodeIdentity } from '../wire/tls/node-security.js';
-import { resolveHost } from './loopback-name.js';
 
 /** The settings that decide who can use a node. */
 export interface ExposureOptions {
@@ -28,7 +27,7 @@ export interface ExposureOptions {
    * is set.
    */
   readonly identity?: IdentitySource | undefined;
-  /** Accepts connections without TLS too. */
+  /** Accepts connections without TLS from anywhere, and a key that other users can read. */
   readonly insecure?: boolean;
 }
 
@@ -40,22 +39,31 @@ export interface ExposureOptions {
 const MARKER_FILE_NAME = 'had-identity';
 const WARN_EVERY_MS = 3_600_000;
 const ADVICE =
-  'Give --identity (kvctl cert init makes one), or --insecure to let anyone who can reach it read and write.';
+  'Give --identity (kvctl cert init makes one), or --insecure to let anyone who can reach it read and write. In the environment, they are QUORATE_IDENTITY and QUORATE_INSECURE=true; for startNode, the options identity and insecure.';
 /** In earlier versions of Node.js, an unauthenticated client can crash a TLS server. */
 const MIN_SAFE_NODE_JS_VERSION = '20.20.2';
 
 /**
- * Throws INVALID_ARGUMENT if the identity is not this node's, or if the node previously had an
- * identity and now has neither one nor `insecure`.
+ * Throws INVALID_ARGUMENT if the identity is not this node's. Unless `insecure` is set, it also
+ * throws if strangers could use the node:
+ *
+ * - With an identity: other users can read its key. The node will not reload such a key either.
+ * - Without one: it listens beyond loopback, or had an identity before.
  */
-export function checkExposure(options: ExposureOptions): void {
-  const { identity, insecure, data } = options;
-  if (identity !== undefined) {
-    checkNodeIdentity(identity, options, systemClock.wallMs());
-  } else if (insecure !== true && existsSync(join(data, MARKER_FILE_NAME))) {
-    const message = `identity: missing, but ${data} was started with one before`;
-    throw new KvError('INVALID_ARGUMENT', message, { advice: ADVICE });
-  }
+export async function checkExposure(options: ExposureOptions): Promise<void> {
+  const { identity, insecure, data, listen } = options;
+  if (identity !== undefined) checkNodeIdentity(identity, options, systemClock.wallMs());
+  if (insecure === true) return;
+  if (identity !== undefined) return identity.requirePrivateKey();
+  if (existsSync(join(data, MARKER_FILE_NAME)))
+    throw missingIdentityError(`${data} was started with one before`);
+  const address = `${listen.host}:${listen.port}`;
+  if ((await resolveAddresses(address)).some((ip) => !LOOPBACK.test(ip)))
+    throw missingIdentityError(`the node would listen on ${address}, which is open to the network`);
+}
+
+function missingIdentityError(reason: string): KvError {
+  return new KvError('INVALID_ARGUMENT', `identity: missing, but ${reason}`, { advice: ADVICE });
 }
 
 /**
@@ -75,23 +83,13 @@ export async function writeIdentityMarker({ identity, data }: ExposureOptions): 
   }
 }
 
-/**
- * Builds the security section of the status for a node without an identity. The node counts as
- * insecure if the `insecure` option is set, or if it listens on a non-loopback address.
- */
-export async function reportWithoutIdentity({
-  listen,
-  insecure,
-}: ExposureOptions): Promise<IdentityReport> {
-  // An unknown host resolves to no addresses. It needs no error here, because listening will fail
-  // with a better message.
-  const listenAddresses = await resolveHost(listen.host);
-  const isExposed = insecure === true || listenAddresses.some((address) => !LOOPBACK.test(address));
+/** Builds the security section of the status for a node without an identity. */
+export function reportWithoutIdentity({ insecure = false }: ExposureOptions): IdentityReport {
   return {
     // Without TLS, all fields but `insecure` have their empty values.
     tls: false,
     issuedAtMs: 0,
-    insecure: isExposed,
+    insecure,
     stale: '',
     certificates: [],
     plainClients: [],
@@ -107,7 +105,7 @@ export function warnOfExposure(
   report: IdentityReport,
   log: Log,
 ): CancelTimer {
-  const { identity, insecure, listen } = options;
+  const { identity, listen } = options;
   const file = identity?.findExposedKeyFile();
   if (file !== undefined)
     log.warn({ event: 'identity.exposed' }, `other users can read the private key in ${file}`);
@@ -121,11 +119,7 @@ export function warnOfExposure(
     );
   }
   if (!report.insecure) return () => {};
-  const address = `${listen.host}:${listen.port}`;
-  const warning =
-    insecure === true
-      ? `started with --insecure: anyone who can reach ${address} can read and write`
-      : `listen: ${address} is open to the network. ${ADVICE}`;
+  const warning = `started with --insecure: anyone who can reach ${listen.host}:${listen.port} can read and write`;
   log.warn({ event: 'node.insecure' }, warning);
   return systemTimers.every(WARN_EVERY_MS, () => log.warn({ event: 'node.insecure' }, warning));
 }

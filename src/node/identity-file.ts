@@ -39,8 +39,8 @@ function resolveIdentity(nameOrPath: string): string {
 }
 
 /**
- * Opens the identity file. A key that other users can read is rejected only in the contexts folder.
- * It is allowed elsewhere, because Kubernetes mounts secrets that way.
+ * Opens the identity file. A key that other users can read is rejected in the contexts folder.
+ * Elsewhere, clients may use it, and `checkExposure` decides for a node.
  */
 export function openIdentityFile(
   nameOrPath: string,

@@ -101,7 +101,7 @@ export interface RunningNode {
  * KvError.
  */
 export async function runNode(options: NodeOptions, output: Log = silentLog): Promise<RunningNode> {
-  checkExposure(options);
+  await checkExposure(options);
   await checkDependencies();
   const lock = await lockFolder(options.data).catch((error: unknown) => {
     throw toStoreKvError(error, options.node);
@@ -140,7 +140,7 @@ export async function runMemoryNode(
   { clock, opener, faults }: { clock: Clock; opener: StoreOpener; faults: InjectedFaults },
   output: Log = silentLog,
 ): Promise<RunningNode> {
-  checkExposure(options);
+  await checkExposure(options);
   const environment: NodeEnvironment = {
     clock,
     faults,
@@ -208,7 +208,7 @@ async function startOnce(
   const audit = new AuditLog(log, systemTimers);
   const security = createSecurity(options, { revocations, audit, log });
   // The security section of the status. `security` is undefined without a TLS identity.
-  const plaintextReport = await reportWithoutIdentity(options);
+  const plaintextReport = reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? plaintextReport;
   const clusterSettings = await environment.findClusterSettings(log);
   const { cluster } = clusterSettings;

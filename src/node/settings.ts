@@ -36,7 +36,8 @@ export interface Setting {
 const HELP = {
   'identity FILE':
     "this node's identity file, from `kvctl cert init`; enables TLS and supplies cluster, node and members",
-  insecure: 'accept connections without TLS; anyone who can reach the node can read and write',
+  insecure:
+    'accept connections without TLS, so that anyone who can reach the node can read and write; required without an identity, except on loopback',
   'cluster NAME': 'name of the cluster (default: quorate)',
   'node ID': 'id of this node in the member list',
   'listen HOST:PORT': "address to listen on (default: this node's address in the member list)",

@@ -23,6 +23,10 @@ export function gatewayPortOption(): Option {
     .default(DEFAULT_PORT);
 }
 
+export function gatewayInsecureOption(): Option {
+  return new Option('--insecure', "let every process on this machine use the gateway's identity");
+}
+
 export function gatewayCommand(): KvCommand {
   return new KvCommand('gateway', 'serve the HTTP API until Ctrl-C or SIGTERM')
     .addOption(gatewayPortOption())
@@ -39,6 +43,7 @@ export function gatewayCommand(): KvCommand {
     .option('--tls-key <file>', 'private key of that certificate')
     .option('--client-ca <file>', 'accept only clients with a certificate from this CA')
     .option('--behind-tls-proxy', 'accept tokens in plain HTTP, because a proxy provides HTTPS')
+    .addOption(gatewayInsecureOption())
     .option(
       '--metrics-port <[host:]port>',
       'serve /metrics and the health checks here, without TLS; the host defaults to 127.0.0.1',
@@ -67,9 +72,9 @@ export function gatewayCommand(): KvCommand {
       `
 Prints the gateway's URL once it is ready, and logs to stderr as JSON. /openapi.json describes the API.
 
-Without --tokens, every client acts with the rights of --identity. On loopback, that means every
-process on this machine. Any other --host requires --tls-cert and --tls-key, with --tokens or
---client-ca, or else --tokens with --behind-tls-proxy.
+Without --tokens, every client acts with the rights of --identity, so an identity requires
+--client-ca or --insecure. A --host other than loopback requires --tls-cert and --tls-key, with
+--tokens or --client-ca, or else --tokens with --behind-tls-proxy.
 
 Example:
   kvctl gateway --port 7100

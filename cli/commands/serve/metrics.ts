@@ -136,7 +136,7 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
     ),
     metric(
       'insecure',
-      '1 with --insecure, or without an identity on a non-loopback address.',
+      '1 if the node was started with --insecure.',
       Number(identity?.insecure === true),
     ),
     metric(

@@ -49,7 +49,7 @@ Examples:
   # A cluster member with TLS
   kvctl serve --identity n1.pem --data /var/lib/quorate
   # A cluster member without TLS
-  kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate`,
+  kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate --insecure`,
     )
     .action(async (_options: unknown, self: KvCommand) => {
       // --identity is also a global option of kvctl, which consumes it first.

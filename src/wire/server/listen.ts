@@ -28,10 +28,8 @@ type Bind = (address: string, port: number) => Promise<number>;
  * naming the address that cannot be used.
  */
 export async function listenOn(bind: Bind, listen: string): Promise<number> {
-  const colon = listen.lastIndexOf(':');
-  const host = listen.slice(0, colon).replace(/^\[|\]$/g, '');
-  const addresses = await resolveAddresses(host, listen);
-  let port = Number(listen.slice(colon + 1));
+  const addresses = await resolveAddresses(listen);
+  let port = Number(listen.slice(listen.lastIndexOf(':') + 1));
   let boundCount = 0;
   let skippedLoopbackError: KvError | undefined;
   for (const address of addresses) {
@@ -50,7 +48,9 @@ export async function listenOn(bind: Bind, listen: string): Promise<number> {
   return port;
 }
 
-async function resolveAddresses(host: string, listen: string): Promise<readonly string[]> {
+/** Returns the IP addresses of a `host:port`. Throws UNAVAILABLE if the host is unknown. */
+export async function resolveAddresses(listen: string): Promise<readonly string[]> {
+  const host = listen.slice(0, listen.lastIndexOf(':')).replace(/^\[|\]$/g, '');
   try {
     const found = await lookup(host, { all: true });
     return [...new Set(found.map(({ address }) => address))];

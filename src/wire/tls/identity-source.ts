@@ -1,7 +1,7 @@
 import { readFileSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import * as util from 'node:util';
-import { invalidArgument } from '../../core/errors.js';
+import { invalidArgument, KvError } from '../../core/errors.js';
 import { systemClock } from '../../io/ports/clock.js';
 import { NODE_ROLE, type CertificateHolder } from './certificate.js';
 import { parseIdentity, findIdentityProblem, type Identity } from './identity.js';
@@ -28,6 +28,7 @@ export class IdentitySource {
   /** Contains the private key, so it must not appear when this object is printed. */
   #identity: Identity;
   #problem: string | undefined;
+  #requiresPrivateKey = false;
 
   /**
    * Throws INVALID_ARGUMENT if the identity cannot be loaded. Dates are not checked, because the
@@ -65,6 +66,9 @@ export class IdentitySource {
   refresh(): Identity {
     try {
       const text = this.#path === undefined ? this.#text : readPem(this.#path);
+      const exposedFile = this.#requiresPrivateKey ? this.findExposedKeyFile() : undefined;
+      if (exposedFile !== undefined)
+        throw new Error(`other users can read the private key (run: chmod 600 ${exposedFile})`);
       if (text !== this.#text) this.#load(text);
       this.#problem = undefined;
     } catch (error) {
@@ -73,18 +77,36 @@ export class IdentitySource {
     return this.#identity;
   }
 
-  /** Returns the path of the private key's file if other users of this machine can read it. */
+  /**
+   * Throws INVALID_ARGUMENT if other users can read the private key. From then on, {@link refresh}
+   * treats such a file as invalid.
+   */
+  requirePrivateKey(): void {
+    this.#requiresPrivateKey = true;
+    const file = this.findExposedKeyFile();
+    if (file === undefined) return;
+    const message = `identity: other users can read the private key in ${file}`;
+    throw new KvError('INVALID_ARGUMENT', message, {
+      advice: `Run \`chmod 600 ${file}\`, and let the user who runs this process own the file. For a Kubernetes Secret, set the volume's defaultMode to 0440, and give the pod an fsGroup.`,
+    });
+  }
+
+  /**
+   * Returns the path of the private key's file if other users of this machine can read it. Windows
+   * has no such modes, and its access lists are not checked.
+   */
   findExposedKeyFile(): string | undefined {
     if (this.#path === undefined || process.platform === 'win32') return undefined;
     const file = statSync(this.#path).isDirectory()
       ? join(this.#path, FOLDER_FILES[0])
       : this.#path;
     const { mode, uid, gid } = statSync(file);
-    // 0o004 is read permission for everyone, and 0o044 adds the group. Group access is tolerated if
-    // this process needs it: Kubernetes mounts secrets as owned by root, so a process can read them
-    // only through its group.
-    const needsGroup = uid !== process.geteuid?.() && process.getgroups?.().includes(gid) === true;
-    return (mode & (needsGroup ? 0o004 : 0o044)) === 0 ? undefined : file;
+    // 0o004 is read permission for everyone, and 0o044 adds the group. The group's bit is how a
+    // file's owner hands it to this process: Kubernetes mounts a secret as root's, with the pod's
+    // group, and systemd adds an access list to a credential, whose mask shows as that bit.
+    const isHandedOver =
+      uid === 0 || (uid !== process.geteuid?.() && process.getgroups?.().includes(gid) === true);
+    return (mode & (isHandedOver ? 0o004 : 0o044)) === 0 ? undefined : file;
   }
 
   /** Switches to the identity in `text`. Throws if it is invalid, or belongs to someone else. */

@@ -39,7 +39,7 @@ beforeAll(async () => {
   cluster.write('shop', await cluster.ca.identity('orders', 'shop'));
   cluster.write('server', await gatewayCa.identity('node', 'gateway'));
   cluster.write('empty', '');
-  gateway = await Gateway.start(cluster.endpoints, flagsOf(''));
+  gateway = await Gateway.start(cluster.endpoints, flagsOf('--insecure'));
 });
 afterAll(async () => {
   await gateway.stop();
@@ -87,6 +87,9 @@ test.each([
 });
 
 test.each([
+  ['', 'every user of this machine could act as shop, with the role orders.*--insecure'],
+  ['--insecure --host 127.0.0.2', 'Add --tls-cert, --tls-key and --client-ca'],
+  ['--insecure --tls-cert @server --tls-key @server --client-ca @server', 'has no effect'],
   ['--host 127.0.0.2', 'Add --tls-cert, --tls-key and --client-ca'],
   ['--host 127.0.0.2 --tls-cert @server --tls-key @server', 'must be given together'],
   ['--tls-cert @server --tls-key @server --client-ca @empty', 'it has no certificates'],

@@ -1,9 +1,9 @@
 // What `kvctl doctor` finds on real nodes with TLS that run in this process.
 // `cluster.ca.identity(role, name)` issues an identity, and `cluster.write` stores one in a file
 // and returns its path.
-import { chmodSync, statSync, cpSync, existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { cpSync, existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { expect, test, vi } from 'vitest';
+import { expect, test } from 'vitest';
 import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { eventually } from '../../support/eventually.js';
@@ -101,20 +101,4 @@ test('doctor names a role whose rate limit refuses calls', async () => {
   expect((await kvctl(`${advice} 100`, options)).stdout).toContain(
     '{"read":[],"write":["k"],"perSecond":100}',
   );
-});
-
-test('a private key that this process can read only through its group is not exposed', async () => {
-  await using cluster = await InProcessCluster.start(1, { tls: true });
-  const file = cluster.write('mounted', await cluster.ca.identity('admin', 'mounted'));
-  // Returns the file's path if this mode counts as exposing the private key to other users.
-  const exposedAt = (mode: number) => {
-    chmodSync(file, mode);
-    return new IdentitySource(file).findExposedKeyFile();
-  };
-  expect(exposedAt(0o440)).toBe(file);
-  // As in a pod, where the secret belongs to root and to the pod's fsGroup.
-  using user = vi.spyOn(process as { geteuid(): number }, 'geteuid');
-  user.mockReturnValue(statSync(file).uid + 1);
-  expect(exposedAt(0o440)).toBeUndefined();
-  expect(exposedAt(0o444)).toBe(file);
 });

@@ -35,6 +35,7 @@ export class HostedNode {
       QUORATE_MEMBERS: MEMBERS,
       QUORATE_DATA: this.folder,
       QUORATE_LISTEN: `[::]:${PORT}`,
+      QUORATE_INSECURE: String(this.env['QUORATE_IDENTITY'] === undefined),
       QUORATE_METRICS_PORT: `[::]:${METRICS_PORT}`,
       ...this.env,
     }));

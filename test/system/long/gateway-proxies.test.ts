@@ -290,7 +290,7 @@ describe.each(PROGRAMS)('%s', (program) => {
   });
 
   test('keeps a DNS rebinding attack from reaching a gateway without tokens', async () => {
-    const args = `gateway --port 0 --timeout 40s --identity prod/shop.pem --allow-host ${NAME}`;
+    const args = `gateway --port 0 --timeout 40s --identity prod/shop.pem --insecure --allow-host ${NAME}`;
     await using gateway = await Gateway.of(startKvctl(args, { cwd }));
     await using proxy = await startProxy(program, [gateway.port, gateway.port]);
     const statusFor = (host: string) =>
