@@ -36,6 +36,12 @@ export const BENIGN_CODES: ReadonlySet<string> = new Set([
   'PLACEMENT_CHANGED',
 ]);
 
+/**
+ * Whether a request is listed as failed. A canceled one is not: every watch ends that way, and the
+ * SDK cancels the other attempts of a request as soon as one has succeeded.
+ */
+const isFailure = (code: string): boolean => code !== 'OK' && code !== 'CANCELLED';
+
 /** The log events that summarize problems, each with the text that begins its line. */
 const SUMMARIES = {
   'requests.slow': `requests that took over ${SLOW_MS} ms`,
@@ -137,9 +143,8 @@ export class RequestMetrics {
     }
     if (code === undefined) series.succeeded++;
     else series.errors.set(code, (series.errors.get(code) ?? 0) + 1);
-    // Every watch ends by being canceled, so canceling an untimed request is not a failure.
-    const hasFailed = code !== undefined && (code !== 'CANCELLED' || startedAtMs !== undefined);
-    if (isSlow || hasFailed) this.#retain(this.#buildEntry(request, result, tookMs), isSlow);
+    if (isSlow || isFailure(code ?? 'OK'))
+      this.#retain(this.#buildEntry(request, result, tookMs), isSlow);
   }
 
   /** Logs one warning for each kind of problem that has occurred since the last call. */
@@ -210,7 +215,7 @@ export class RequestMetrics {
 
   #retain(entry: LoggedRequest, isSlow: boolean): void {
     if (isSlow && entry.tookMs > this.slowest.thresholdMs) this.slowest.add(entry);
-    if (entry.code !== 'OK') this.failed.add(entry);
+    if (isFailure(entry.code)) this.failed.add(entry);
     if (entry.code === 'OVERLOADED') this.#addToSummary('requests.shed', entry);
     else if (!BENIGN_CODES.has(entry.code)) this.#addToSummary('requests.failed', entry);
     else if (entry.tookMs > SLOW_MS) this.#addToSummary('requests.slow', entry);
