@@ -60,7 +60,7 @@ export function findWinner(
   const losers = withRecord.filter((copy) => !winners.includes(copy));
   return {
     winner: winners.map(({ node }) => node).join(','),
-    why: describeWinner(winners, losers, replicas.length),
+    why: describeWinner(winners, losers, replicas),
   };
 }
 
@@ -157,7 +157,7 @@ function explainCopy(
 function describeWinner(
   winners: readonly ExplainedReplica[],
   losers: readonly ExplainedReplica[],
-  replicaCount: number,
+  replicas: readonly ExplainedReplica[],
 ): string {
   const [winning] = winners;
   if (winning === undefined) return 'No replica that answered holds a record of this key.';
@@ -168,9 +168,14 @@ function describeWinner(
         ? `a value${where} that has expired, so the key is absent`
         : `the value${where}`;
   if (losers.length === 0) {
-    return winners.length === replicaCount
-      ? `All replicas hold the same record: ${describeRecord()}.`
-      : `${winners.length} of ${replicaCount} replicas hold ${describeRecord()}, and no responding replica differs.`;
+    if (winners.length === replicas.length)
+      return `All replicas hold the same record: ${describeRecord()}.`;
+    const lacking = replicas.filter(({ result }) => result === 'absent').map(({ node }) => node);
+    const others =
+      lacking.length === 0
+        ? 'no responding replica differs'
+        : `${lacking.join(' and ')} ${lacking.length === 1 ? 'has' : 'have'} no record`;
+    return `${winners.length} of ${replicas.length} replicas ${winners.length === 1 ? 'holds' : 'hold'} ${describeRecord()}, and ${others}.`;
   }
   const tied = losers.some(
     ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,
