@@ -2,7 +2,7 @@
 // `delay`. They send fault settings to the running nodes, which simulate the faults themselves.
 
 import { EXIT } from '../cli/output/failure.js';
-import type { FaultSettings } from '../src/wire/messages/reports.js';
+import { NO_FAULT_SETTINGS, type FaultSettings } from '../src/wire/messages/reports.js';
 import { formatSkew, withoutNetworkFaults, computeDropRules, withDropRules } from './faults.js';
 import { listNodeSpecs, selectNodeSpecs } from './state/layout.js';
 import { readProcessState, withClient } from './node-view.js';
@@ -67,6 +67,13 @@ export async function heal(context: ClusterContext): Promise<void> {
       `The clock of ${id} is still ${formatSkew(skewMs)} off. To correct it: \`${context.script} skew ${id} 0ms\`.`,
     );
   }
+}
+
+/** Like `heal`, but also corrects the clocks. */
+export async function healAll(context: ClusterContext): Promise<void> {
+  const specs = listNodeSpecs(requireState(context));
+  const changes = new Map(specs.map(({ id }) => [id, () => NO_FAULT_SETTINGS]));
+  await changeFaults(context, changes, /* required */ []);
 }
 
 /** Makes the clock of a node differ from the machine's by `skewMs`. */

@@ -3,7 +3,7 @@ import type { Fault } from '../cli/ui/api.js';
 import type { LocalCluster } from '../cli/ui/calls.js';
 import { serveConsole, type ConsoleFlags } from '../cli/ui/start-console.js';
 import { kill, pause, resume, start } from './lifecycle.js';
-import { delay, heal, partition, skew } from './network.js';
+import { delay, healAll, partition, skew } from './network.js';
 import { readProcessState, buildKvctlSettings } from './node-view.js';
 import { Problem } from './problem.js';
 import { listNodeSpecs } from './state/layout.js';
@@ -71,6 +71,6 @@ function inject(context: ClusterContext, fault: Fault): Promise<void> | void {
     case 'skew':
       return skew(context, fault.node, fault.ms);
     case 'heal':
-      return heal(context);
+      return healAll(context);
   }
 }

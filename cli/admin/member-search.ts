@@ -25,6 +25,8 @@ export interface StatusResponse {
   /** An earlier status. Undefined if there is none, or the node has been restarted since. */
   readonly before?: NodeStatusReport | undefined;
   readonly roundTripMs: number | undefined;
+  /** The node's wall clock minus that of this machine, accurate to half of `roundTripMs`. */
+  readonly aheadMs?: number | undefined;
   /** Why there is no report, for display. */
   readonly reason?: string | undefined;
   /** Why there is no report, for code: the call's error, or that an unexpected node responded. */
@@ -32,7 +34,10 @@ export interface StatusResponse {
 }
 
 /** A member, with the result of querying its status. */
-export interface NodeReport extends Member, StatusResponse {}
+export interface NodeReport extends Member, StatusResponse {
+  /** The node's clock minus the median of all clocks. Undefined if that is unknown. */
+  readonly clockOffsetMs?: number | undefined;
+}
 
 type SuccessfulResponse = StatusResponse & { readonly report: NodeStatusReport };
 

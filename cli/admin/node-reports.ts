@@ -11,7 +11,9 @@ import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { requireKvError, usageError } from '../output/failure.js';
+import { timeStatusCall, withClockOffsets } from './clocks.js';
 import { MemberSearch, toFailedResponse, type NodeReport } from './member-search.js';
+import { formatMs } from '../output/format.js';
 import { numberColumn, type Column } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
 
@@ -179,18 +181,17 @@ export async function fetchClusterStatus(
     try {
       await between?.(node, first);
       // The first call included the time to connect, so the round trip is measured on a second one.
-      const sentAtMs = performance.now();
-      const report = await node.status();
+      const second = await timeStatusCall(() => node.status());
       // A node gets a new random `writer` id at each start. If it has restarted between the calls,
       // its counters were reset, so the first status is dropped.
-      const isSameProcess = first.writer === report.writer;
+      const isSameProcess = first.writer === second.report.writer;
       const beforeField = between && isSameProcess ? { before: first } : {};
-      return { ...found, report, ...beforeField, roundTripMs: performance.now() - sentAtMs };
+      return { ...found, ...second, ...beforeField };
     } catch (error) {
       return { ...found, ...toFailedResponse(endpoint, error) };
     }
   });
-  return { cluster, nodes };
+  return { cluster, nodes: withClockOffsets(nodes) };
 }
 
 /**
@@ -233,6 +234,10 @@ export function reportColumn<T>(
   };
   return formatNumber ? numberColumn(title, cell) : { title, cell };
 }
+
+export const CLOCK_OFFSET_COLUMN = numberColumn<NodeReport>('OFFSET', ({ clockOffsetMs }) =>
+  clockOffsetMs === undefined ? '-' : formatMs(clockOffsetMs),
+);
 
 export function formatConnectedPeers(peers: NodeStatusReport['peers']): string {
   return `${peers.filter(({ state }) => state === 'connected').length}/${peers.length}`;

@@ -4,7 +4,7 @@
 
 import { RESTART_WAIT_MS } from '../../src/core/maintenance-timing.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { isDiskHung } from './verdict.js';
+import { isDiskHung } from './tolerance/availability.js';
 
 /** Tells the operator why a replica that is down must be brought back quickly. */
 export const RESTART_WAIT_TEXT = `If a replica has restarted and lacks the transaction, a majority waits only ${RESTART_WAIT_MS / 1_000} s for the others. It then aborts the transaction, even if that was acknowledged.`;

@@ -1,23 +1,24 @@
 // Defines `Finding`, a problem that `kvctl doctor` reports, and computes the verdict: the
-// one-sentence summary of the cluster's health at the top of `doctor`, `top` and the web console.
+// short summary of the cluster's health at the top of `doctor`, `top` and the web console.
 
 import { FULL_DISK_REASON } from '../../src/io/observations.js';
+import { QUORUM } from '../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../src/core/members/member-list.js';
-import { majority } from '../../src/core/quorums/consistency.js';
+import { joinNames } from '../output/format.js';
 import {
+  buildPlacement,
   listReplicaIdSets,
   listResponding,
   type ClusterStatus,
-  type RespondingMember,
-  type ObservedMember,
 } from './cluster-status.js';
-import { isInContactWith, reaches } from './peers.js';
-
-/**
- * A disk commit counts as hung after this time, by which writes with the default timeout have
- * failed.
- */
-const HUNG_COMMIT_MS = 5_000;
+import { isInContactWith } from './peers.js';
+import {
+  listRoutes,
+  rankRoutes,
+  reportLiveTolerance,
+  type LiveTolerance,
+} from './tolerance/availability.js';
+import { formatShare } from './tolerance/tolerance-view.js';
 
 /** A problem, with advice. The field names are part of the JSON output. */
 export interface Finding {
@@ -35,14 +36,6 @@ export interface Finding {
 }
 
 /**
- * Whether the commit in progress has been running for too long. The longest recent event loop pause
- * (`loop.worstMs`) is not blamed on the disk. A node with a hung disk still reports `serving`.
- */
-export function isDiskHung({ load }: RespondingMember['report']): boolean {
-  return load.disk.committingMs > HUNG_COMMIT_MS + load.loop.worstMs;
-}
-
-/**
  * Returns the ids of the members that are connected to member `id`, and were recently pinged by it.
  */
 export function listNodesInContactWith(status: ClusterStatus, id: string): string[] {
@@ -50,42 +43,50 @@ export function listNodesInContactWith(status: ClusterStatus, id: string): strin
 }
 
 /**
- * Describes whether QUORUM requests work for the worst-off partition, and whether they would after
- * one more failure.
+ * Puts the QUORUM row of the fault-tolerance report into words: whether requests work, whether they
+ * would after one more failure, and through which nodes they do not.
  */
-export function computeVerdict(status: ClusterStatus): string {
-  // A quarantined node still serves as a replica. A node that did not respond to kvctl counts if
-  // other members are in contact with it.
-  const serves = ({ id, report }: ObservedMember): boolean =>
-    report
-      ? ['serving', 'quarantined'].includes(report.state) && !isDiskHung(report)
-      : listNodesInContactWith(status, id).length > 0;
-  const serving = new Set(idsOf(status.nodes.filter(serves)));
+export function computeVerdict(
+  status: ClusterStatus,
+  tolerance = reportLiveTolerance(status),
+): string {
+  const reports = listResponding(status).map(({ report }) => report);
+  if (reports.length === 0) return 'No node responds, so the state of the cluster is unknown.';
+  const { now, afterNodeLoss, exceptThrough } = tolerance.find(
+    ({ level }) => level === 'QUORUM',
+  ) as LiveTolerance;
+  const placement = buildPlacement(status);
+  const [best] = rankRoutes(placement, listRoutes(status, 'writes'), QUORUM);
+  const readable = rankRoutes(placement, listRoutes(status, 'reads'), QUORUM)
+    .filter(({ share }) => share === 1)
+    .map(({ coordinator }) => coordinator.id);
+  // The count is that of the worst-off partition.
   const replicaIdSets = listReplicaIdSets(status);
-  // Returns how many of one partition's serving replicas the best-connected coordinator reaches.
-  const countReachableReplicas = (ids: string[]): number => {
-    const usable = ids.filter((id) => serving.has(id));
-    let max = 0;
-    for (const node of status.nodes) {
-      if (node.report === undefined || max === usable.length) continue;
-      max = Math.max(max, usable.filter((id) => id === node.id || reaches(node, id)).length);
-    }
-    return max;
-  };
-  const minReachable = Math.min(...replicaIdSets.map(countReachableReplicas));
-  const replicas = replicaIdSets[0]?.length ?? 0;
-  const countText = `${minReachable} of ${replicas} replicas ${minReachable === 1 ? 'is serving' : 'are serving'}`;
-  const hasFullDisk = listResponding(status).some(
-    ({ report }) => report.reason === FULL_DISK_REASON,
+  const usable = Math.min(
+    ...replicaIdSets.map((ids) => ids.filter((id) => best && !best.unusable.includes(id)).length),
   );
-  if (minReachable < majority(replicas) && hasFullDisk)
-    return `Puts at QUORUM fail: ${minReachable} of ${replicas} replicas accept new data. Replicas with a full disk still serve reads and deletes.`;
-  if (minReachable < majority(replicas)) return `Requests at QUORUM fail: ${countText}.`;
-  if (listResponding(status).some(({ report }) => report.repair.corruptKeys > 0))
-    return `Requests at QUORUM work, but may fail for keys with damaged records: ${countText}.`;
-  const tolerance =
-    minReachable > majority(replicas)
+  const count = `${usable} of ${replicaIdSets[0]?.length ?? 0} replicas`;
+  const serving = `${count} ${usable === 1 ? 'is' : 'are'} serving`;
+  if (now < 1) {
+    const fail = now > 0 ? `fail for ${formatShare(1 - now)} of the keys` : 'fail';
+    if (reports.some(({ reason }) => reason === FULL_DISK_REASON))
+      return `Puts at QUORUM ${fail}: ${count} accept new data. Replicas with a full disk still serve reads and deletes.`;
+    return readable.length > 0
+      ? `Writes at QUORUM ${fail}: the clocks of the replicas are too far apart.`
+      : `Requests at QUORUM ${fail}: ${serving}.`;
+  }
+  const caveat = reports.some(({ repair }) => repair.corruptKeys > 0)
+    ? 'but may fail for keys with damaged records'
+    : afterNodeLoss === 1
       ? 'and can tolerate a node failure'
       : 'but cannot tolerate one more node failure';
-  return `Requests at QUORUM work, ${tolerance}: ${countText}.`;
+  const unreadable = exceptThrough.filter((id) => !readable.includes(id));
+  const unwritable = exceptThrough.filter((id) => readable.includes(id));
+  return [
+    `Requests at QUORUM work, ${caveat}: ${serving}.`,
+    unreadable.length > 0 && `Requests through ${joinNames(unreadable)} fail.`,
+    unwritable.length > 0 && `Writes through ${joinNames(unwritable)} fail.`,
+  ]
+    .filter(Boolean)
+    .join(' ');
 }

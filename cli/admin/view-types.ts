@@ -8,6 +8,8 @@ export interface ToleranceRow {
   readonly level: string;
   readonly zones: string;
   readonly now: string;
+  /** The nodes through which fewer keys than `now` are available. Empty if there are none. */
+  readonly exceptThrough: string;
   readonly afterNodeLoss: string;
   readonly afterZoneLoss: string;
 }

@@ -103,13 +103,15 @@ export interface NodeRow {
   readonly id: string;
   readonly zone: string;
   readonly address: string;
-  /** The state that the node reports, `unreachable`, or a local process state such as `killed`. */
+  /** The state that the node reports, `unreachable`, or a local process state such as `starting`. */
   readonly state: string;
   /** The explanation of `state`, or empty. */
   readonly reason: string;
   readonly isResponding: boolean;
   readonly release: string | undefined;
-  /** The offset of the node's clock. */
+  /** The code of the first finding about this node that is a failure, such as `clock-off`. */
+  readonly trouble: string | undefined;
+  /** The node's clock minus the median of all clocks. Undefined if that is unknown. */
   readonly offsetMs: number | undefined;
   readonly keys: number | undefined;
   readonly requestsPerSecond: number | undefined;
@@ -121,6 +123,8 @@ export interface NodeRow {
   readonly memoryBytes: number | undefined;
   /** Descriptions of the injected faults, such as `cut off from n1 and n2`. */
   readonly faults: readonly string[];
+  /** The ids of the members from which an injected fault cuts this node off. */
+  readonly cutFrom: readonly string[];
   /** The round-trip time in ms to each member that this node can reach, by member id. */
   readonly links: Readonly<Record<string, number>>;
 }
@@ -154,7 +158,7 @@ export interface Sample {
 
 /**
  * A fault to inject or undo. `cut` isolates a node, `delay` slows its messages, and `skew` shifts
- * its clock. `heal` removes all cuts and delays, and `up` starts all stopped nodes.
+ * its clock. `heal` undoes these three on all running nodes, and `up` starts all stopped nodes.
  */
 export type Fault =
   | { kind: 'kill' | 'start' | 'pause' | 'resume' | 'cut'; node: string }
@@ -233,6 +237,8 @@ export interface RequestResult {
   readonly operation: 'get' | 'put' | 'delete';
   readonly level: Consistency;
   readonly via: string;
+  /** When the request ended. */
+  readonly atMs: number;
   readonly tookMs: number;
   readonly failure?: Failure | undefined;
   /** The version that was written or read. */

@@ -76,10 +76,6 @@ const base64 = v.pipe(
   v.string(),
   v.check((value) => Buffer.from(value, 'base64').toString('base64') === value, 'is not base64'),
 );
-/**
- * `cut` isolates a node, `delay` slows its messages, and `skew` shifts its clock. `heal` removes
- * all cuts and delays, and `up` starts all stopped nodes.
- */
 const fault = v.variant('kind', [
   v.strictObject({ kind: v.picklist(['kill', 'start', 'pause', 'resume', 'cut']), node: text }),
   v.strictObject({ kind: v.literal('delay'), node: text, ms: integerBetween(0, MAX_DELAY_MS) }),
@@ -107,7 +103,7 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
   // Log lines that were already fetched are cached between calls.
   const cachedLogLines: EventCache = new Map();
   const getOverview = async () => ({
-    ...buildOverview(await poller.poll(), local?.haltedNodes() ?? new Map()),
+    ...buildOverview(await poller.poll(), local?.haltedNodes()),
     readOnly,
     // `isLoaded` tells the page whether the demo traffic is switched on.
     local: local && { isLoaded: load.isOn },

@@ -2,6 +2,7 @@
 // It reuses the logic of `kvctl doctor`, `top` and `cluster status`.
 
 import { hasKeyGroups } from '../../src/core/cluster/cluster-id.js';
+import { KvError } from '../../src/core/errors.js';
 import { subtractHistograms, quantileMs, sum } from '../../src/observe/histogram.js';
 import { collectFindings } from '../admin/findings/findings.js';
 import {
@@ -11,49 +12,63 @@ import {
   type ObservedMember,
 } from '../admin/cluster-status.js';
 import { computeNodeLoad } from '../admin/node-load.js';
-import { computeVerdict } from '../admin/verdict.js';
+import { computeVerdict, type Finding } from '../admin/verdict.js';
 import { formatItems, joinNames } from '../output/format.js';
 import { describeUpgrade } from '../admin/upgrade-view.js';
 import type { ClusterOverview, NodeRow, Partition, Sample } from './api.js';
 import { reaches } from '../admin/peers.js';
 import { buildCellRows } from '../admin/tolerance/cell-view.js';
 import { formatTolerance } from '../admin/tolerance/tolerance-view.js';
-import { reportLiveTolerance } from '../admin/tolerance/unavailable-nodes.js';
+import { reportLiveTolerance } from '../admin/tolerance/availability.js';
 
 const MAX_WAIT_REASONS = 3;
 
 /**
- * Builds the overview. `halted` maps the id of each local node that is not running to its process
- * state, such as `paused`.
+ * Builds the overview. `halted` is given for the local cluster. It maps the id of each node that is
+ * not running to its process state, such as `paused`.
  */
 export function buildOverview(
   polled: ClusterStatus & Pick<ClusterOverview, 'partitions' | 'history'>,
-  halted: ReadonlyMap<string, string>,
+  halted: ReadonlyMap<string, string> | undefined,
 ): Omit<ClusterOverview, 'readOnly' | 'local'> {
   const { cluster, partitions, history } = polled;
-  const status = { cluster, nodes: polled.nodes.map((node) => excludeHaltedNodes(halted, node)) };
+  // A process that runs, but accepts no connections, has not opened its port yet.
+  const starting = polled.nodes
+    .filter(({ failure }) => halted && failure instanceof KvError && failure.code === 'UNAVAILABLE')
+    .map(({ id }) => [id, 'starting'] as const);
+  const processStates = new Map([...starting, ...(halted ?? [])]);
+  const nodes = polled.nodes.map((node) => excludeHaltedNodes(processStates, node));
+  const status = { cluster, nodes };
   // Doctor can only guess why a node does not respond. For a local process, the cause is known.
-  const haltedFindings = Array.from(halted, ([id, state]) => ({
-    fails: true,
-    sentence: `${id} ${state === 'died' ? 'has' : state === 'paused' ? 'is' : 'was'} ${state}.`,
-    advice: `Select it above and press ${state === 'paused' ? 'Resume' : 'Start'}.`,
-  }));
+  const findings = [
+    ...Array.from(processStates, ([id, state]) => describeProcess(id, state)),
+    ...collectFindings(status).filter(({ node }) => !processStates.has(node)),
+  ];
+  const tolerance = reportLiveTolerance(status);
   return {
     name: cluster.clusterName,
     replication: Math.min(cluster.replicationFactor, status.nodes.length),
     keyGroups: hasKeyGroups(cluster.clusterId),
     cells: buildCellRows(status),
-    verdict: computeVerdict(status),
-    tolerance: formatTolerance(reportLiveTolerance(status)),
-    findings: [
-      ...haltedFindings,
-      ...collectFindings(status).filter(({ node }) => !halted.has(node)),
-    ],
+    verdict: computeVerdict(status, tolerance),
+    tolerance: formatTolerance(tolerance),
+    findings,
     // The first line of `describeUpgrade` only lists the nodes' features, so it is dropped.
     changesInProgress: [...describeMemberChange(status), ...describeUpgrade(status.nodes).slice(1)],
-    nodes: status.nodes.map((node) => buildNodeRow(node, halted.get(node.id))),
+    nodes: status.nodes.map((node) => buildNodeRow(node, processStates.get(node.id), findings)),
     partitions,
     history,
+  };
+}
+
+function describeProcess(id: string, state: string): Finding {
+  const failure = { trouble: 'node-down', node: id, fails: true };
+  if (state === 'starting')
+    return { ...failure, sentence: `${id} is starting.`, advice: 'Wait a few seconds.' };
+  return {
+    ...failure,
+    sentence: `${id} ${state === 'died' ? 'has' : state === 'paused' ? 'is' : 'was'} ${state}.`,
+    advice: `Select it above and press ${state === 'paused' ? 'Resume' : 'Start'}.`,
   };
 }
 
@@ -66,35 +81,45 @@ function excludeHaltedNodes(
   node: ObservedMember,
 ): ObservedMember {
   if (halted.size === 0) return node;
-  if (node.report === undefined || halted.has(node.id)) return { ...node, report: undefined };
+  if (node.report === undefined || halted.has(node.id))
+    return { ...node, report: undefined, clockOffsetMs: undefined };
   const peers = node.report.peers.filter(({ nodeId }) => !halted.has(nodeId));
   return { ...node, report: { ...node.report, peers } };
 }
 
-function buildNodeRow(node: ObservedMember, haltedState: string | undefined): NodeRow {
+function buildNodeRow(
+  node: ObservedMember,
+  processState: string | undefined,
+  findings: readonly Finding[],
+): NodeRow {
   const { zone, address, report } = node;
   const reachablePeers = report?.peers.filter(({ nodeId }) => reaches(node, nodeId)) ?? [];
   return {
     ...computeNodeLoad(node),
-    ...(haltedState && { state: haltedState }),
+    ...(processState && { state: processState }),
     zone,
     address,
     reason: report?.reason ?? node.reason ?? '',
     isResponding: report !== undefined,
     release: report?.release,
-    offsetMs: report?.offsetMs,
+    trouble: findings.find((each) => each.fails && each.node === node.id)?.trouble,
+    offsetMs: node.clockOffsetMs,
     keys: report?.contents?.keys,
     faults: describeFaults(node),
+    cutFrom: listCutPeers(node),
     links: Object.fromEntries(reachablePeers.map((peer) => [peer.nodeId, round(peer.roundTripMs)])),
   };
 }
 
-function describeFaults({ report }: ObservedMember): readonly string[] {
-  // A report without structured `conditions` offers only the node's own descriptions.
-  if (report === undefined) return [];
-  // `dropTo` and `dropFrom` list the nodes to and from which messages are dropped.
-  const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
-  const cut = [...new Set([...dropTo, ...dropFrom])].sort();
+/** Returns the ids of the nodes to or from which an injected fault drops messages. */
+function listCutPeers({ report }: ObservedMember): string[] {
+  const { dropTo = [], dropFrom = [] } = report?.conditions.injected ?? {};
+  return [...new Set([...dropTo, ...dropFrom])].sort();
+}
+
+function describeFaults(node: ObservedMember): readonly string[] {
+  const { delayMs = 0, skewMs = 0 } = node.report?.conditions.injected ?? {};
+  const cut = listCutPeers(node);
   return [
     cut.length > 0 && `cut off from ${joinNames(cut)}`,
     delayMs > 0 && `delayed by ${delayMs} ms`,

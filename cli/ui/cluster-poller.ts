@@ -1,10 +1,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../src/core/errors.js';
 import type { Welcome } from '../../src/io/messages/link.js';
-import { usageError } from '../output/failure.js';
+import { timeStatusCall, withClockOffsets } from '../admin/clocks.js';
 import {
   listResponding,
-  preferServing,
   type ClusterStatus,
   type ObservedMember,
 } from '../admin/cluster-status.js';
@@ -14,9 +13,8 @@ import type { Settings } from '../options/settings.js';
 import { POLL_INTERVAL_MS, type Partition, type Sample } from './api.js';
 import { computeSample } from './cluster-overview.js';
 import { comparePartitions } from './partition-map.js';
-import { listReachablePeers } from '../admin/peers.js';
 
-/** If a node takes longer to respond, its previous status is used, so it delays no others. */
+/** If a node takes longer to respond, its previous response may be used, so it delays no others. */
 const SLOW_NODE_WAIT_MS = 200;
 /** How often to fetch what rarely changes: a node's member list, limits and hot keys. */
 const DESCRIBE_INTERVAL_MS = 10_000;
@@ -58,7 +56,7 @@ export class ClusterPoller {
   /** The latest response from each node, by endpoint. */
   readonly #lastResponses = new Map<string, NodeResponse>();
   /** The status calls in flight, by endpoint. */
-  readonly #callsInFlight = new Map<string, Promise<NodeResponse>>();
+  readonly #callsInFlight = new Map<string, { call: Promise<NodeResponse>; sentAtMs: number }>();
 
   constructor(readonly settings: Settings) {}
 
@@ -117,7 +115,10 @@ export class ClusterPoller {
     const nodes = newestCluster === initialCluster ? found : await queryMembers(newestCluster);
     for (const endpoint of this.#lastResponses.keys())
       if (!queried.has(endpoint)) this.#lastResponses.delete(endpoint);
-    const status = { cluster: { ...newestCluster, wallMs: Date.now() }, nodes };
+    const status = {
+      cluster: { ...newestCluster, wallMs: Date.now() },
+      nodes: withClockOffsets(nodes),
+    };
     if (listResponding(status).length === 0) {
       // An error that is not retryable, such as a rejected identity, is reported to the page. Nodes
       // that are merely down are shown as unreachable instead.
@@ -151,19 +152,25 @@ export class ClusterPoller {
     return newestFirst[0] ?? last;
   }
 
-  /** Queries a node, or joins the call in flight. Falls back to its last response if it is slow. */
+  /**
+   * Queries a node, or joins the call in flight. If the node is slow, its last response stands in.
+   * A status does so only until the call is overdue, or a hung node would be shown as serving.
+   */
   #queryNode(endpoint: string): Promise<NodeResponse> {
-    const call =
-      this.#callsInFlight.get(endpoint) ??
-      this.#fetchStatus(endpoint)
+    const { call, sentAtMs } = this.#callsInFlight.get(endpoint) ?? {
+      sentAtMs: performance.now(),
+      call: this.#fetchStatus(endpoint)
         .then((response) => {
           this.#lastResponses.set(endpoint, response);
           return response;
         })
-        .finally(() => this.#callsInFlight.delete(endpoint));
-    this.#callsInFlight.set(endpoint, call);
-    const lastResponse = this.#lastResponses.get(endpoint);
-    return lastResponse ? Promise.race([call, sleep(SLOW_NODE_WAIT_MS, lastResponse)]) : call;
+        .finally(() => this.#callsInFlight.delete(endpoint)),
+    };
+    this.#callsInFlight.set(endpoint, { call, sentAtMs });
+    const last = this.#lastResponses.get(endpoint);
+    const isOverdue = performance.now() - sentAtMs > this.settings.statusTimeoutMs;
+    if (last === undefined || (last.report && isOverdue)) return call;
+    return Promise.race([call, sleep(SLOW_NODE_WAIT_MS, last)]);
   }
 
   /**
@@ -176,7 +183,10 @@ export class ClusterPoller {
     try {
       return await withNode(endpoint, this.settings, async (node) => {
         // The digests feed the partition map. `brief` omits the fields that are costly to compute.
-        const report = await node.status({ partitionDigests: true, brief: true });
+        const timed = await timeStatusCall(() =>
+          node.status({ partitionDigests: true, brief: true }),
+        );
+        const { report } = timed;
         // A node generates a new writer id at each start. Rates are computed from the difference to
         // the previous report (`before`), so a report from before a restart is dropped.
         const before =
@@ -185,9 +195,8 @@ export class ClusterPoller {
           // Keeps the cached description, unless the node has restarted.
           ...(before && lastResponse),
           endpoint,
-          report,
+          ...timed,
           before,
-          roundTripMs: performance.now() - nowMs,
         };
         const isSameMemberList =
           before?.clusterIdentity === report.clusterIdentity &&
@@ -207,22 +216,4 @@ export class ClusterPoller {
       return toFailedResponse(endpoint, error);
     }
   }
-}
-
-/**
- * Returns the member with the given id. If `id` is empty, returns the serving candidate that is
- * connected to the most other nodes. The page passes an id and never an address, so it cannot make
- * the console connect to a host outside the cluster.
- */
-export function chooseNode(
-  { nodes }: ClusterStatus,
-  id: string,
-  candidates = nodes,
-): ObservedMember {
-  const matching = id === '' ? preferServing(candidates) : nodes.filter((each) => each.id === id);
-  const [node] = matching.toSorted(
-    (a, b) => listReachablePeers(b).size - listReachablePeers(a).size,
-  );
-  if (node === undefined) throw usageError(`there is no node "${id}"`, 'Choose another one.');
-  return node;
 }

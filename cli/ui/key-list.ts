@@ -3,7 +3,8 @@ import { compareKeys, keyAfter, prefixEnd } from '../../src/core/scans/key-range
 import { decodeScanToken } from '../../src/core/scans/scan-token.js';
 import { withNode } from '../admin/node-reports.js';
 import type { CallInput, KeyPage, KeyRow } from './api.js';
-import { chooseNode, type ClusterPoller } from './cluster-poller.js';
+import type { ClusterPoller } from './cluster-poller.js';
+import { chooseNode } from './node-choice.js';
 import { toVersionParts } from './replica-requests.js';
 import { decodeKeyText, encodeKeyText } from './key-text.js';
 
@@ -36,7 +37,11 @@ export async function listKeys(
 ): Promise<KeyPage> {
   const status = await poller.recentStatus();
   // `input.via` is the id of the node that the user chose for the scans, or empty for any node.
-  const { id: via, endpoint, roundTripMs = 0 } = chooseNode(status, input.via);
+  const {
+    id: via,
+    endpoint,
+    roundTripMs = 0,
+  } = await chooseNode(poller.settings, status, input.via);
   const prefix = decodeKeyText(input.prefix);
   // An empty `end` means that the range has no upper bound.
   const end = prefixEnd(prefix) ?? NO_BYTES;

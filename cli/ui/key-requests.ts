@@ -19,7 +19,8 @@ import { errorView, refusalError, usageError } from '../output/failure.js';
 import { bytesToDisplay } from '../output/byte-text.js';
 import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import type { CallInput, RequestResult, ReceiptRows, SeenValue, KeyTarget } from './api.js';
-import { chooseNode, type ClusterPoller } from './cluster-poller.js';
+import type { ClusterPoller } from './cluster-poller.js';
+import { chooseNode } from './node-choice.js';
 import { queryReplicas, toVersionParts } from './replica-requests.js';
 import { decodeKeyText } from './key-text.js';
 import { findKeyReplicas } from '../admin/cluster-status.js';
@@ -143,7 +144,11 @@ async function sendTraced(
   const key = decodeKeyText(target.key);
   const status = await poller.recentStatus();
   // `target.via` is the id of the coordinator that the user chose, or empty for any replica.
-  const { id: via, endpoint, zone } = chooseNode(status, target.via, findKeyReplicas(status, key));
+  const {
+    id: via,
+    endpoint,
+    zone,
+  } = await chooseNode(poller.settings, status, target.via, findKeyReplicas(status, key));
   const traceId = randomBytes(16).toString('hex');
   // A W3C trace context header. The flag `01` asks the nodes to record the trace.
   const traceparent = `00-${traceId}-${randomBytes(8).toString('hex')}-01`;
@@ -172,6 +177,7 @@ async function sendTraced(
       operation,
       level,
       via,
+      atMs: Date.now(),
       tookMs,
       receipt: receipt && buildReceiptRows(receipt, spans),
       traceId: spans.length > 0 ? traceId : undefined,

@@ -12,7 +12,8 @@ import { findKeyReplicas, type ObservedMember } from '../admin/cluster-status.js
 import { withNode } from '../admin/node-reports.js';
 import type { Settings } from '../options/settings.js';
 import type { KeyCopiesView, ReplicaCopyView, CallInput, VersionParts } from './api.js';
-import { chooseNode, type ClusterPoller } from './cluster-poller.js';
+import type { ClusterPoller } from './cluster-poller.js';
+import { listAnswering, rankNodes, requireNode } from './node-choice.js';
 import { decodeKeyText } from './key-text.js';
 import { reaches } from '../admin/peers.js';
 
@@ -40,16 +41,17 @@ export async function fetchCopies(
   const key = decodeKeyText(input.key);
   const status = await poller.recentStatus();
   const replicas = findKeyReplicas(status, key);
-  // The empty id selects the best-connected replica.
-  const coordinator = chooseNode(status, '', replicas);
-  const others = replicas.filter(({ id }) => id !== coordinator.id);
-  // A replica has no `report` if it did not respond to the console's last poll.
-  const disconnected = others.filter(({ id, report }) => !report || !reaches(coordinator, id));
+  const answering = await listAnswering(poller.settings, rankNodes(status, replicas));
+  const coordinator = answering[0] as ObservedMember;
+  const disconnected = answering.filter(
+    ({ id }) => id !== coordinator.id && !reaches(coordinator, id),
+  );
+  const isAnyMissing = disconnected.length > 0 || answering.length < replicas.length;
   // The short wait is safe only if all round trips are much shorter than it.
   const isLowLatency = replicas.every(
     ({ roundTripMs = 0 }) => roundTripMs < PARTITIONED_WAIT_MS / 4,
   );
-  const waitMs = disconnected.length > 0 && isLowLatency ? PARTITIONED_WAIT_MS : Infinity;
+  const waitMs = isAnyMissing && isLowLatency ? PARTITIONED_WAIT_MS : Infinity;
   // `explain` makes a node collect the key's record from every replica that it can reach.
   const explain = (node: UnaryClient) => node.explain(key, waitMs);
   const [coordinatorReport, directReports] = await Promise.all([
@@ -93,7 +95,7 @@ export async function fetchCopies(
  * checked.
  */
 export async function readReplicaValue(poller: ClusterPoller, input: CallInput<'value'>) {
-  const { id, endpoint } = chooseNode(await poller.recentStatus(), input.node);
+  const { id, endpoint } = requireNode(await poller.recentStatus(), input.node);
   const { found, value, version, expiresAtMs, receipt } = await withNode(
     endpoint,
     poller.settings,

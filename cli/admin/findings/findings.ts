@@ -12,6 +12,7 @@ import { majority } from '../../../src/core/quorums/consistency.js';
 import { formatMissingFolderAdvice } from '../../../src/core/rebuild-advice.js';
 import { INODES_ADVICE, NO_INODES_REASON } from '../../../src/io/observations.js';
 import { formatCount, formatDuration, formatItems, joinNames } from '../../output/format.js';
+import { checkClock } from './clock-findings.js';
 import { findLayoutMistakes } from './layout-risks.js';
 import { checkLinks } from './link-findings.js';
 import { checkLoad } from './load-findings.js';
@@ -36,8 +37,6 @@ import {
 import { explainRejection } from '../upgrade-view.js';
 import { reaches } from '../peers.js';
 
-/** A larger clock offset is reported. */
-const MAX_CLOCK_OFFSET_MS = 100;
 /** Two replicas are reported if anti-entropy has not found or made them equal for this long. */
 const MAX_UNREPAIRED_MS = 10 * 60_000;
 /** Mixed releases are reported once every node has been up for this long. */
@@ -250,20 +249,6 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
           : `Start ${missingSourceId}. ${nextStep ?? ''}`.trim(),
     };
   }
-}
-
-function* checkClock({ id, report }: RespondingMember): Iterable<Finding> {
-  const fails = report.state === 'quarantined';
-  const absOffsetMs = Math.abs(report.offsetMs);
-  if (!fails && absOffsetMs <= MAX_CLOCK_OFFSET_MS) return;
-  const offsetText = `${formatDuration(absOffsetMs)} ${report.offsetMs > 0 ? 'ahead' : 'behind'}`;
-  yield {
-    trouble: 'clock-off',
-    node: id,
-    fails,
-    sentence: `The clock of ${id} is ${offsetText}.${fails ? ' The node refuses to coordinate writes.' : ''}`,
-    advice: `Run chronyc tracking on ${id}.`,
-  };
 }
 
 /**

@@ -4,6 +4,7 @@
 // injected fault is one that an operator has switched on for testing.
 
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
 import { formatDuration, joinNames } from '../../output/format.js';
 import {
   stripForwardTarget,
@@ -13,6 +14,7 @@ import {
 } from '../cluster-status.js';
 import { isStaleCopy } from '../recovery-advice.js';
 import { isLocalCluster } from './setting-findings.js';
+import { isLinked, servesAsReplica } from '../tolerance/availability.js';
 import type { Finding } from '../verdict.js';
 import { msSinceLastPing, reaches } from '../peers.js';
 
@@ -45,6 +47,7 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
       // A stale copy (a process on an old data folder) has its own finding, and must stay
       // disconnected.
       if (peer === undefined || isStaleCopy(node) || isStaleCopy(peer)) continue;
+      const isDelayed = [node, peer].some(({ report }) => report.conditions.injected.delayMs > 0);
       if (link.state === 'refused') {
         yield {
           trouble: 'link-refused',
@@ -65,27 +68,46 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
         };
       } else if (!reaches(node, peer.id)) {
         // `node` has no working connection to `peer`. That counts as a cut only if both are
-        // serving.
-        if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
+        // serving, and no injected delay explains it.
+        if (![node, peer].every(({ report }) => servesAsReplica(report))) continue;
+        if (isDelayed && !isDropped(node, peer) && !isDropped(peer, node)) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);
       } else if (node.id < peer.id) {
         // The link works. Comparing the ids makes each pair appear only once. High latency is a
-        // problem only if it was injected, or if requests would exceed their timeout.
-        const isInjected = [node, peer].some(({ report }) => report.conditions.injected.delayMs);
-        if (!isInjected && MAX_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
+        // problem only if requests would exceed their timeout.
+        if (isDelayed || MAX_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
         yield {
           trouble: 'network-slow',
           node: node.id,
           sentence: `Calls between ${node.id} and ${peer.id} take ${formatDuration(link.roundTripMs)}.`,
-          advice: isInjected
-            ? INJECTED_FAULT_ADVICE
-            : 'Check the network between them. If they are that far apart, give clients a longer timeout.',
+          advice:
+            'Check the network between them. If they are that far apart, give clients a longer timeout.',
         };
       }
     }
   }
   yield* reportCuts(cuts, status);
+  for (const node of nodes.values()) yield* checkInjectedDelay(node, status);
+}
+
+/** Reports an injected delay. Peers give up on a node whose responses miss their ping timeout. */
+function* checkInjectedDelay(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
+  const { id, report } = node;
+  const { delayMs } = report.conditions.injected;
+  if (delayMs === 0) return;
+  const lost = listResponding(status)
+    .filter((peer) => [node, peer].every((each) => servesAsReplica(each.report)))
+    .filter((peer) => !isLinked(node, peer) && !isDropped(node, peer) && !isDropped(peer, node));
+  const effect =
+    lost.length > 0 ? ` Calls between ${id} and ${joinNames(idsOf(lost))} time out.` : '';
+  yield {
+    trouble: 'network-slow',
+    node: id,
+    fails: lost.length > 0,
+    sentence: `The messages of ${id} are delayed by ${formatDuration(delayMs)}.${effect}`,
+    advice: INJECTED_FAULT_ADVICE,
+  };
 }
 
 /**

@@ -18,7 +18,8 @@ import {
   type RespondingMember,
 } from '../cluster-status.js';
 import { canWrite, findUnlockFailure, RESTART_WAIT_TEXT } from '../stuck-transactions.js';
-import { isDiskHung, type Finding } from '../verdict.js';
+import { isDiskHung } from '../tolerance/availability.js';
+import type { Finding } from '../verdict.js';
 
 const MIB = 2 ** 20;
 

@@ -22,7 +22,6 @@ import {
   type ClusterStatus,
   type ObservedMember,
 } from '../cluster-status.js';
-import { isInContactWith } from '../peers.js';
 import { joinNames } from '../../output/format.js';
 import type { Settings } from '../../options/settings.js';
 import { formatShare } from './tolerance-view.js';
@@ -142,7 +141,7 @@ function findUnreliable(
   // Among the remaining nodes, find those that are down, not serving or cut off.
   const others = nodes.filter(({ id }) => !idsOf(impaired).includes(id));
   const shareAmongOthers = (ids: readonly string[]) => shareWithout([...idsOf(impaired), ...ids]);
-  return [...impaired, ...findUnavailable(others, isInContactWith, shareAmongOthers)];
+  return [...impaired, ...findUnavailable(others, shareAmongOthers)];
 }
 
 /**

@@ -8,6 +8,7 @@ import { joinNames } from '../../output/format.js';
 import { renderWrappedTable } from '../../output/fitted-table.js';
 import { numberColumn } from '../../output/output.js';
 import type { ToleranceRow } from '../view-types.js';
+import type { LiveTolerance } from './availability.js';
 
 /** Formats a fraction as a percentage. Rounding never produces 0% or 100%, so those are exact. */
 export function formatShare(share: number): string {
@@ -21,7 +22,10 @@ export function formatShare(share: number): string {
  * report from `before` the change, and a value that differs is then shown as `old -> new`. Zones
  * with equal values share a row.
  */
-export function formatTolerance(after: readonly Tolerance[], before = after): ToleranceRow[] {
+export function formatTolerance(
+  after: readonly (Tolerance & Partial<LiveTolerance>)[],
+  before = after,
+): ToleranceRow[] {
   const rows = new Map<string, { cells: Omit<ToleranceRow, 'zones'>; zones: Set<string> }>();
   for (const { level, zone } of [...after, ...before]) {
     const [from, to] = [before, after].map((report) =>
@@ -33,6 +37,7 @@ export function formatTolerance(after: readonly Tolerance[], before = after): To
     const cells = {
       level: level === 'QUORUM' ? 'QUORUM, LINEARIZABLE' : level,
       now: format('now'),
+      exceptThrough: joinNames(to?.exceptThrough ?? []),
       afterNodeLoss: format('afterNodeLoss'),
       afterZoneLoss: format('afterZoneLoss'),
     };
@@ -52,11 +57,13 @@ export function formatBeforeAfter(before: string, after: string): string {
 
 /** Renders the table. `baseline` is the title of the column that assumes no further failure. */
 export function renderTolerance(rows: readonly ToleranceRow[], baseline: 'NOW' | 'ALL UP'): string {
+  const exceptions = { title: 'EXCEPT THROUGH', cell: (row: ToleranceRow) => row.exceptThrough };
   const table = renderWrappedTable<ToleranceRow>(
     [
       { title: 'KEYS AVAILABLE AT', cell: ({ level }) => level },
       { title: 'FROM ZONE', cell: ({ zones }) => zones, items: ({ zones }) => [zones] },
       numberColumn(baseline, ({ now }) => now),
+      ...(rows.some(exceptions.cell) ? [exceptions] : []),
       numberColumn('IF A NODE FAILS', ({ afterNodeLoss }) => afterNodeLoss),
       numberColumn('IF A ZONE FAILS', ({ afterZoneLoss }) => afterZoneLoss),
     ],

@@ -1,43 +1,17 @@
-// Determines which nodes cannot serve requests now, because they are down, not serving or cut off
-// by the network. The fault-tolerance report and the stop checks compute from this what share of
-// the keys is available.
+// Determines which nodes a stop check cannot count on, because they are down, not serving or cut
+// off by the network. This is stricter than availability.ts: requests must work through every node
+// that is left, not just through the best one.
 
-import {
-  countsTowardLevel,
-  reportTolerance,
-  computeAvailableFraction,
-  type Tolerance,
-} from '../../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import {
-  buildPlacement,
-  type ClusterStatus,
-  type RespondingMember,
-  type ObservedMember,
-} from '../cluster-status.js';
-import { reaches } from '../peers.js';
-import { isDiskHung } from '../verdict.js';
+import type { RespondingMember, ObservedMember } from '../cluster-status.js';
+import { isInContactWith } from '../peers.js';
+import { isDiskHung } from './availability.js';
 import { joinNames } from '../../output/format.js';
 
 export interface UnavailableNode {
   readonly id: string;
   /** Completes a sentence that begins with the id. */
   readonly reason: string;
-}
-
-/** The fault-tolerance report of the cluster in its present state. */
-export function reportLiveTolerance(status: ClusterStatus): Tolerance[] {
-  const placement = buildPlacement(status);
-  // The callback lists the unavailable nodes for one consistency level and zone. It runs per level,
-  // because a zone that is cut off from the others still serves its LOCAL levels.
-  return reportTolerance(placement, (levelInZone) => {
-    const eligibleNodes = status.nodes.filter((node) => countsTowardLevel(levelInZone, node));
-    return idsOf(
-      findUnavailable(eligibleNodes, reaches, (ids) =>
-        computeAvailableFraction(placement, ids, levelInZone),
-      ),
-    );
-  });
 }
 
 /** For each serving node, the serving nodes with which it has no two-way connection. */
@@ -50,7 +24,6 @@ type BrokenLinks = ReadonlyMap<string, ReadonlySet<string>>;
  */
 export function findUnavailable(
   nodes: readonly ObservedMember[],
-  hasLink: (from: RespondingMember, to: string) => boolean,
   availableShareWithout: (ids: readonly string[]) => number,
 ): UnavailableNode[] {
   const down: UnavailableNode[] = [];
@@ -62,8 +35,6 @@ export function findUnavailable(
     else if (isDiskHung(report)) down.push({ id, reason: 'has a disk that hangs' });
     else serving.push({ ...node, report });
   }
-  const isCut = (a: RespondingMember, b: RespondingMember) =>
-    a !== b && !(hasLink(a, b.id) && hasLink(b, a.id));
   const brokenLinks: BrokenLinks = new Map(
     serving.map((node) => [node.id, new Set(idsOf(serving.filter((other) => isCut(node, other))))]),
   );
@@ -84,6 +55,10 @@ export function findUnavailable(
     reason: `has no two-way connection with ${joinNames([...(brokenLinks.get(id) ?? [])])}`,
   });
   return [...down, ...excluded.map(describe)];
+}
+
+function isCut(a: RespondingMember, b: RespondingMember): boolean {
+  return a !== b && !(isInContactWith(a, b.id) && isInContactWith(b, a.id));
 }
 
 /**

@@ -6,6 +6,7 @@ import { formatBytes, formatCount, formatDuration, formatMs } from '../../output
 import { formatIsoTime } from '../../output/entry-view.js';
 import { unavailableError, type CommandFailure } from '../../output/failure.js';
 import {
+  CLOCK_OFFSET_COLUMN,
   formatConnectedPeers,
   reportColumn,
   fetchClusterStatus,
@@ -32,7 +33,7 @@ import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
 import { formatTolerance, renderTolerance } from '../../admin/tolerance/tolerance-view.js';
 import { buildCellRows, renderCells } from '../../admin/tolerance/cell-view.js';
 import { describeWaitingStops } from '../../admin/tolerance/stop-turn.js';
-import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
+import { reportLiveTolerance } from '../../admin/tolerance/availability.js';
 import {
   UNREACHABLE_NODE_ADVICE,
   requireAllResponded,
@@ -53,7 +54,7 @@ const COLUMNS = {
   rtt: numberColumn<NodeReport>('RTT', ({ roundTripMs }) =>
     roundTripMs === undefined ? '-' : formatMs(roundTripMs),
   ),
-  offset: reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  offset: CLOCK_OFFSET_COLUMN,
   writes: reportColumn('WRITES', ({ writes }) => writes, formatCount),
   reads: reportColumn('READS', ({ reads }) => reads, formatCount),
   repairs: reportColumn('REPAIRS', ({ repairs }) => repairs, formatCount),
@@ -83,7 +84,8 @@ const STATUS_TABLES = [
 export const RAW_STATUS_COLUMNS: readonly Column<NodeReport>[] = [
   ...selectColumns('node', 'address', 'zone', 'state'),
   reportColumn('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
-  ...selectColumns('rtt', 'offset'),
+  COLUMNS.rtt,
+  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
   reportColumn('COMMIT', ({ commitCounter }) => commitCounter, formatCount),
   ...selectColumns('writes', 'reads', 'repairs', 'shed', 'inFlight', 'store', 'memory', 'peers'),
 ];
@@ -105,7 +107,7 @@ characters continue in an extra table.
 STATE      whether the node is serving; "faults" means that a fault was injected for testing
 PEERS      number of connected peers
 RTT        round-trip time to the node, through another node if it is not directly reachable
-OFFSET     the node's clock minus the median of its peers' clocks
+OFFSET     the node's clock minus the median of the responding nodes' clocks
 WRITES, READS
            requests that the node has coordinated since it started
 REPAIRS    stale copies fixed by read repair since the node started
@@ -131,6 +133,7 @@ A cluster with cells also has a table of each cell's members, and the partitions
 
 The last table shows the percentage of keys available at each consistency level: now, and in the
 worst case after one more node or zone fails. For a LOCAL level, the failed zone is a remote one.
+EXCEPT THROUGH appears if some nodes can write fewer keys than the others, and names them.
 
 The last lines list the features that all nodes support, and the next step of a pending upgrade.`,
     )

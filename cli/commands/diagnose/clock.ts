@@ -2,9 +2,13 @@
 // quarantined.
 
 import { formatVersion } from '../../../src/core/records/version.js';
-import { formatMs } from '../../output/format.js';
 import { formatIsoTime } from '../../output/entry-view.js';
-import { reportColumn, fetchClusterStatus, type NodeReport } from '../../admin/node-reports.js';
+import {
+  CLOCK_OFFSET_COLUMN,
+  reportColumn,
+  fetchClusterStatus,
+  type NodeReport,
+} from '../../admin/node-reports.js';
 import { note, printRows, type Column } from '../../output/output.js';
 import { requireAllResponded } from '../../admin/node-failures.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -16,7 +20,7 @@ import { KvCommand } from '../../options/kv-command.js';
 const COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
   reportColumn('WALL CLOCK', ({ wallMs }) => formatIsoTime(wallMs)),
-  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  CLOCK_OFFSET_COLUMN,
   reportColumn('HLC AHEAD', ({ hlc, wallMs }) => `${Math.max(0, hlc.wallMs - wallMs)} ms`, String),
   reportColumn('HLC', ({ hlc }) => formatVersion(hlc)),
   reportColumn('REFUSALS', ({ driftRefusals }) => driftRefusals, String),
@@ -27,8 +31,8 @@ export function clockCommand(): KvCommand {
   return new KvCommand('clock', "show each node's clock and its offset from the others")
     .details(
       `
-OFFSET     the node's wall clock minus the median of its peers' clocks, as measured by the node.
-           A negative offset means that its clock is behind.
+OFFSET     the node's wall clock minus the median of the responding nodes' clocks. A negative
+           offset means that its clock is behind. In a tie, the clock of this machine decides.
 HLC AHEAD  how far the node's hybrid logical clock is ahead of its wall clock
 REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
     )
@@ -43,14 +47,14 @@ REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
     });
 }
 
-function toClockJson({ id, report, reason }: NodeReport) {
+function toClockJson({ id, report, reason, clockOffsetMs }: NodeReport) {
   if (report === undefined) return { id, reachable: false, reason };
   const { wallMs, offsetMs, hlc, driftRefusals, state } = report;
   return {
     id,
     reachable: true,
     wallMs,
-    offsetMs,
+    offsetMs: clockOffsetMs ?? offsetMs,
     hlc: formatVersion(hlc),
     hlcWallMs: hlc.wallMs,
     driftRefusals,

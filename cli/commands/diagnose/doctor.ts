@@ -20,10 +20,9 @@ import { describeOutdatedSettings, isLocalCluster } from '../../admin/findings/s
 import { computeVerdict, type Finding } from '../../admin/verdict.js';
 import { requireKvError, EXIT } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
-import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { describeTradeOffs, isAboutLayout } from '../../admin/findings/layout-risks.js';
 import { describeWaitingStops } from '../../admin/tolerance/stop-turn.js';
-import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
+import { reportLiveTolerance, type LiveTolerance } from '../../admin/tolerance/availability.js';
 
 const SAMPLE_INTERVAL_MS = 1_000;
 /** The minimum time that a node gets to return its status, unless --timeout is given. */
@@ -39,7 +38,7 @@ interface Diagnosis {
   readonly findings: readonly Finding[];
   /** What could not be examined, or is harmless here. */
   readonly notes: readonly string[];
-  readonly faultTolerance: readonly Tolerance[];
+  readonly faultTolerance: readonly LiveTolerance[];
 }
 
 interface DoctorFlags {
@@ -141,12 +140,8 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
     ...each,
     fails: each.fails ?? false,
   }));
-  return {
-    verdict: computeVerdict(status),
-    findings,
-    notes,
-    faultTolerance: reportLiveTolerance(status),
-  };
+  const faultTolerance = reportLiveTolerance(status);
+  return { verdict: computeVerdict(status, faultTolerance), findings, notes, faultTolerance };
 }
 
 /**

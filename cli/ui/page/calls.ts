@@ -6,6 +6,8 @@ import type { Failure, CallInput, CallName, CallOutput, Throttled } from '../api
 import { replaceParams, currentRoute } from './router.js';
 
 const RETRY_MS = 1_000;
+/** Ends a call that the server will never answer. A write may take several request timeouts. */
+const CALL_TIMEOUT_MS = 30_000;
 
 type CallResult<N extends CallName> =
   | { readonly data: CallOutput<N>; readonly failure?: undefined }
@@ -42,12 +44,14 @@ async function call<N extends CallName>(
       method: 'POST',
       headers: { authorization: `Bearer ${token}` },
       body: JSON.stringify(input),
+      signal: AbortSignal.timeout(CALL_TIMEOUT_MS),
     });
     const body: unknown = await response.json();
     return response.ok ? { data: body as CallOutput<N> } : { failure: body as Failure };
   } catch {
     const message = 'the console server is not responding';
-    const advice = 'If it has exited, start it again and open the URL that it prints.';
+    const advice =
+      'If it is suspended, resume it. If it has exited, start it again and open the URL that it prints.';
     return { failure: { code: 'NO_CONSOLE', message, advice, outcome: 'unknown' } };
   }
 }
@@ -72,6 +76,8 @@ export interface LiveQuery<N extends CallName> {
   readonly data: CallOutput<N> | undefined;
   readonly failure: Failure | undefined;
   readonly isLoading: boolean;
+  /** When the call that returned `data` was sent. The data is no older than that. */
+  readonly askedAtMs: number | undefined;
 }
 
 interface RefreshOptions<N extends CallName> {
@@ -117,17 +123,18 @@ export function useLiveQuery<N extends CallName>(
       clearTimeout(timer);
       isInFlight = true;
       const startedAtMs = performance.now();
+      const askedAtMs = Date.now();
       const { data, failure } = await call(name, input);
       isInFlight = false;
       if (isDisposed) return;
-      setLast((old) => ({ inputJson, failure, data: data ?? old.data }));
+      setLast((old) => ({ ...old, inputJson, failure, ...(data && { data, askedAtMs }) }));
       const tookMs = performance.now() - startedAtMs;
       cooldownUntilMs = startedAtMs + ((data as Partial<Throttled> | undefined)?.cooldownMs ?? 0);
       if (needsAnotherCall) return refreshAfterCooldown();
       const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
       if (everyMs === undefined) return;
-      // Waits at least as long as the call took, so that slow calls are repeated less often.
-      refreshAfterCooldown(Math.max(everyMs - tookMs, tookMs));
+      // A slow call is followed by a pause too, so that it does not keep the nodes busy.
+      refreshAfterCooldown(Math.max(everyMs - tookMs, Math.min(tookMs, everyMs)));
     };
     const refreshNow = () => void fetchData();
     const refreshAfterCooldown = (minDelayMs = 0) => {
@@ -147,5 +154,17 @@ export function useLiveQuery<N extends CallName>(
     };
   }, [name, inputJson]);
   const isLoading = last.inputJson !== inputJson;
-  return { data: last.data, failure: isLoading ? undefined : last.failure, isLoading };
+  const { data, askedAtMs } = last;
+  return { data, askedAtMs, failure: isLoading ? undefined : last.failure, isLoading };
+}
+
+/** Returns whether the time `atMs` has passed, and re-renders the component when it does. */
+export function useHasPassed(atMs: number | undefined): boolean {
+  const [passedAtMs, setPassedAtMs] = useState(-Infinity);
+  useEffect(() => {
+    if (atMs === undefined) return undefined;
+    const timer = setTimeout(() => setPassedAtMs(atMs), atMs - Date.now());
+    return () => clearTimeout(timer);
+  }, [atMs]);
+  return atMs !== undefined && atMs <= Math.max(passedAtMs, Date.now());
 }

@@ -5,7 +5,7 @@ import { useState } from 'preact/hooks';
 import type { Failure, CollectedRows, KeyText, CallName, CallOutput } from '../api.js';
 import { fromDisplayKey, toDisplayKey } from '../key-text.js';
 import type { LiveQuery } from './calls.js';
-import { toSentence } from './format.js';
+import { displaySecond, toSentence } from './format.js';
 
 /** The severity of a status, which determines its color and icon. */
 export type Tone = 'good' | 'warn' | 'bad' | 'idle';
@@ -78,6 +78,24 @@ export function FailureNotice({ failure, children }: { failure: Failure | undefi
   );
 }
 
+/** Says that its content is old, and greys it out. `asOfMs` is undefined while it is current. */
+export function MaybeOutdated(
+  props: { asOfMs: number | undefined; failure?: Failure | undefined } & Children,
+) {
+  const { asOfMs, failure } = props;
+  return (
+    <>
+      {asOfMs !== undefined && (
+        <Notice tone="bad">
+          <strong>What you see below is out of date: it is from {displaySecond(asOfMs)}.</strong>{' '}
+          {failure && `${toSentence(failure.message)} ${failure.advice}`}
+        </Notice>
+      )}
+      <div class={asOfMs === undefined ? 'stack' : 'stack outdated'}>{props.children}</div>
+    </>
+  );
+}
+
 /** A placeholder for missing content. */
 export function EmptyState(props: { tone?: Tone; title: string } & Children) {
   return (
@@ -109,7 +127,7 @@ const FAILURE_DISPLAYS: Readonly<Record<string, readonly [Tone, title: string, a
     UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
     OTHER_SITE: ['warn', 'The console does not work at this address'],
     NO_TOKEN: ['idle', 'This page needs an access token'],
-    NO_CONSOLE: ['bad', 'The console has stopped'],
+    NO_CONSOLE: ['bad', 'The console does not respond'],
     NOT_SUPPORTED: ['idle', 'This feature needs a newer release on the nodes'],
     USAGE: ['warn', 'Invalid request'],
     INVALID_ARGUMENT: ['warn', 'Invalid request'],

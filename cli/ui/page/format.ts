@@ -35,6 +35,10 @@ export function displayTime(wallMs: number): string {
     : `${day}, ${TIME_FORMAT.format(wallMs)}`;
 }
 
+/** Like `displayTime`, without the milliseconds. */
+export const displaySecond = (wallMs: number): string =>
+  displayTime(wallMs).slice(0, -'.000'.length);
+
 /** Capitalizes an error message and adds a period. Messages are written for a terminal. */
 export function toSentence(text: string): string {
   return text

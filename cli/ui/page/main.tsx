@@ -5,12 +5,12 @@ import { render, type ComponentType } from 'preact';
 import { useEffect } from 'preact/hooks';
 import { POLL_INTERVAL_MS } from '../api.js';
 import { buildUrl, useRoute, type ViewProps } from './router.js';
-import { storeToken, useLiveQuery } from './calls.js';
+import { storeToken, useHasPassed, useLiveQuery } from './calls.js';
 import { ClusterView } from './cluster/cluster-view.js';
 import { clusterHealth } from './cluster/health.js';
 import { ConsistencyView } from './consistency-view.js';
 import { KeysView } from './keys/keys-view.js';
-import { EmptyState, FailureNotice, Loading, StatusBadge, FailureState } from './components.js';
+import { EmptyState, Loading, MaybeOutdated, StatusBadge, FailureState } from './components.js';
 import { RequestsView } from './requests-view.js';
 import { Tour } from './tour.js';
 
@@ -21,17 +21,22 @@ const VIEWS = new Map<string, readonly [title: string, ComponentType<ViewProps>]
   ['requests', ['Requests', RequestsView]],
 ]);
 
+/** An older overview is out of date, whatever the reason why no newer one has arrived. */
+const MAX_OVERVIEW_AGE_MS = 5_000;
+
 const NotFound = () => <EmptyState title="View not found">Select a view above.</EmptyState>;
 
 function Console() {
   const { view, params } = useRoute();
-  const { data: cluster, failure } = useLiveQuery(
+  const { data, failure, askedAtMs } = useLiveQuery(
     'cluster',
     {},
     { everyMs: () => POLL_INTERVAL_MS },
   );
+  const isOld = useHasPassed(askedAtMs && askedAtMs + MAX_OVERVIEW_AGE_MS);
+  const cluster = data && { ...data, isOutdated: isOld || failure !== undefined };
   const [title, View] = VIEWS.get(view) ?? ['Not found', NotFound];
-  const health = cluster && !failure ? clusterHealth(cluster) : undefined;
+  const health = cluster && clusterHealth(cluster);
   useEffect(() => void storeToken(), [params.token]);
   useEffect(() => {
     document.title = [title, cluster?.name, 'Quorate'].filter(Boolean).join(' · ');
@@ -54,7 +59,7 @@ function Console() {
           {cluster?.readOnly && <span class="chip">Read-only</span>}
           {cluster && <span class="chip">Cluster {cluster.name}</span>}
           {health && <StatusBadge tone={health.tone}>{health.label}</StatusBadge>}
-          {failure && <StatusBadge tone="idle">Not connected</StatusBadge>}
+          {!cluster && failure && <StatusBadge tone="idle">Not connected</StatusBadge>}
         </div>
       </header>
       <main class="page-width">
@@ -62,13 +67,10 @@ function Console() {
           <div class="card">{failure ? <FailureState failure={failure} /> : <Loading />}</div>
         )}
         {cluster && (
-          <FailureNotice failure={failure}>What you see below is out of date.</FailureNotice>
-        )}
-        {cluster && (
-          <div class={failure ? 'stack outdated' : 'stack'}>
+          <MaybeOutdated asOfMs={cluster.isOutdated ? askedAtMs : undefined} failure={failure}>
             <Tour cluster={cluster} params={params} />
             <View cluster={cluster} params={params} />
-          </div>
+          </MaybeOutdated>
         )}
       </main>
     </>

@@ -1,9 +1,8 @@
 // The web console's Requests view, with tabs for the slowest requests, failed requests, the nodes'
 // logs and traces.
 
-import { useState } from 'preact/hooks';
 import { POLL_INTERVAL_MS, type LogRow, type RequestRow } from '../api.js';
-import { toDisplayKey } from '../key-text.js';
+import { decodeKeyText, encodeKeyText, toDisplayKey } from '../key-text.js';
 import { buildUrl, replaceParams, type ViewProps } from './router.js';
 import { useLiveQuery } from './calls.js';
 import { displayMs, NONE, displayTime } from './format.js';
@@ -95,14 +94,19 @@ function Requests({ failed }: { failed: boolean }) {
   );
 }
 
-function Log({ cluster, params: { node = '' } }: ViewProps) {
-  const [text, setText] = useState('');
-  const [level, setLevel] = useState('');
-  const live = useLiveQuery('log', { node, text, warningsOnly: level !== '' }, POLLING);
+function Log({ cluster, params: { node = '', text = '', severity } }: ViewProps) {
+  const filter = new TextDecoder().decode(decodeKeyText(text));
+  const warningsOnly = severity !== undefined;
+  const live = useLiveQuery('log', { node, text: filter, warningsOnly }, POLLING);
   const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
   const filters = (
     <>
-      <Dropdown label="Level" value={level} options={['', 'warn and above']} onChange={setLevel} />
+      <Dropdown
+        label="Level"
+        value={warningsOnly ? 'warn and above' : ''}
+        options={['', 'warn and above']}
+        onChange={(to) => replaceParams({ severity: to && 'warn' })}
+      />
       <Dropdown
         label="Node"
         value={node}
@@ -114,7 +118,10 @@ function Log({ cluster, params: { node = '' } }: ViewProps) {
         aria-label="Filter"
         placeholder="Filter"
         maxLength={256}
-        onInput={(event) => setText(event.currentTarget.value)}
+        value={filter}
+        onInput={({ currentTarget: { value } }) =>
+          replaceParams({ text: encodeKeyText(new TextEncoder().encode(value)) })
+        }
       />
     </>
   );

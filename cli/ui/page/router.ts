@@ -17,16 +17,34 @@ import { decodeKeyText, encodeKeyText } from '../key-text.js';
  * - `draft`: a value with which to open the editor.
  * - `new`: opens the form for a new key.
  * - `tab`, `id`: the tab of the Requests view, and the trace to show.
+ * - `text`, `severity`: the filters of the log, besides `node`.
  */
 export type RouteParams = Partial<
   Record<
-    'token' | 'node' | 'prefix' | 'from' | 'key' | 'via' | 'level' | 'draft' | 'new' | 'tab' | 'id',
+    | 'token'
+    | 'node'
+    | 'prefix'
+    | 'from'
+    | 'key'
+    | 'via'
+    | 'level'
+    | 'draft'
+    | 'new'
+    | 'tab'
+    | 'id'
+    | 'text'
+    | 'severity',
     KeyText | undefined
   >
 >;
 
+/** The latest overview that the page has received. */
+export interface ShownCluster extends ClusterOverview {
+  readonly isOutdated: boolean;
+}
+
 export interface ViewProps {
-  readonly cluster: ClusterOverview;
+  readonly cluster: ShownCluster;
   readonly params: RouteParams;
 }
 
@@ -61,14 +79,40 @@ export function replaceParams(changes: RouteParams): void {
   dispatchEvent(new Event('hashchange'));
 }
 
-/** Returns the current view and parameters, and re-renders the component when they change. */
+/** Set while the editor holds changes that are not saved. */
+export const editing = { hasUnsavedChanges: false };
+
+type Route = ReturnType<typeof currentRoute>;
+
+/** Whether the editor loses its content on the way from one route to the other. */
+function closesEditor(from: Route, to: Route): boolean {
+  const { key, new: isNew, draft } = to.params;
+  return from.view !== to.view || from.params.key !== key || from.params.new !== isNew || !!draft;
+}
+
+/**
+ * Returns the current view and parameters, and re-renders the component when they change. Asks the
+ * user before a change that would discard an edit.
+ */
 export function useRoute() {
   const [route, setRoute] = useState(currentRoute);
   useEffect(() => {
-    const onHashChange = () => setRoute(currentRoute());
+    let shown = route;
+    const onHashChange = () => {
+      const next = currentRoute();
+      const losesEdit = editing.hasUnsavedChanges && closesEditor(shown, next);
+      if (losesEdit && !confirm('Discard the changes that you have not saved?'))
+        history.replaceState(null, '', buildUrl(shown.view, shown.params));
+      else setRoute((shown = next));
+    };
+    const onUnload = (event: Event) => editing.hasUnsavedChanges && event.preventDefault();
     addEventListener('hashchange', onHashChange);
+    addEventListener('beforeunload', onUnload);
     onHashChange();
-    return () => removeEventListener('hashchange', onHashChange);
+    return () => {
+      removeEventListener('hashchange', onHashChange);
+      removeEventListener('beforeunload', onUnload);
+    };
   }, []);
   return route;
 }

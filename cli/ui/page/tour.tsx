@@ -3,12 +3,16 @@
 // converge.
 
 import { useEffect, useState } from 'preact/hooks';
-import type { Fault } from '../api.js';
+import type { Fault, NodeRow } from '../api.js';
 import { fromDisplayKey } from '../key-text.js';
 import { buildUrl, currentRoute, type RouteParams, type ViewProps } from './router.js';
 import { actionListeners, useAction, type UserAction } from './calls.js';
 
 const TOUR_KEY = 'demo/greeting';
+/** The indexes of the first and the last step that need the network partition. */
+const FIRST_WRITE_STEP = 1;
+const HEAL_STEP = 4;
+const CLOSED = HEAL_STEP + 2;
 
 interface Step {
   readonly title: string;
@@ -21,17 +25,15 @@ interface Step {
   readonly instruction?: string;
   /**
    * Whether a user action completes this step. An action is a finished call to the console's
-   * server, with its `name`, its `input`, and its `data` or `failure`.
+   * server, with its `name`, its `input`, and its `data` or `failure`. The steps that cut and heal
+   * the network end when the cluster shows that instead.
    */
-  readonly isCompletedBy: (act: UserAction) => boolean;
+  readonly isCompletedBy?: (act: UserAction) => boolean;
 }
 
 /** The URL of the tour's key. `via` selects the coordinator, and `draft` prefills the editor. */
 const tourKeyUrl = (params: RouteParams) =>
   buildUrl('keys', { prefix: 'demo/', key: TOUR_KEY, ...params });
-
-const injectsFault = (kind: Fault['kind']) => (act: UserAction) =>
-  act.name === 'fault' && act.input.fault.kind === kind && !act.failure;
 
 /** Takes the ids of a node on the majority side and of the node to isolate. */
 function buildSteps(majorityNode: string, isolatedNode: string): readonly Step[] {
@@ -50,7 +52,6 @@ function buildSteps(majorityNode: string, isolatedNode: string): readonly Step[]
       text: 'This takes a minute and runs on your real nodes.',
       button: `Cut ${isolatedNode} off`,
       action: { kind: 'cut', node: isolatedNode },
-      isCompletedBy: injectsFault('cut'),
     },
     writeStep(majorityNode, `${isolatedNode} is cut off`, 'Write a key on the majority side.'),
     writeStep(
@@ -72,7 +73,6 @@ function buildSteps(majorityNode: string, isolatedNode: string): readonly Step[]
       text: 'Remove the network partition and watch the replicas.',
       button: 'Heal the network',
       action: { kind: 'heal' },
-      isCompletedBy: injectsFault('heal'),
     },
     {
       title: 'The higher version wins',
@@ -80,31 +80,62 @@ function buildSteps(majorityNode: string, isolatedNode: string): readonly Step[]
       button: 'Show the map',
       action: buildUrl('cluster'),
       isAtTarget: () => currentRoute().view === 'cluster',
-      isCompletedBy: () => true,
+      isCompletedBy: (act) => act.name !== 'fault' || act.input.fault.kind !== 'heal',
     },
   ];
 }
 
+/**
+ * Returns the step that fits both the user's progress and the cluster, which can also be changed
+ * elsewhere. Returns undefined if a node is down, or another one than the last is cut off.
+ */
+function findFittingStep(progress: number, nodes: readonly NodeRow[]): number | undefined {
+  if (!nodes.every(({ isResponding }) => isResponding)) return undefined;
+  const cutCounts = nodes.map(({ cutFrom }) => cutFrom.length).join();
+  if (cutCounts === '1,1,2') return Math.min(Math.max(progress, FIRST_WRITE_STEP), HEAL_STEP);
+  if (cutCounts === '0,0,0') return progress >= HEAL_STEP ? HEAL_STEP + 1 : 0;
+  return undefined;
+}
+
 /** Shows the current step. The tour only suggests actions that the views offer anyway. */
 export function Tour({ cluster, params }: ViewProps) {
-  // The step survives a reload. Nothing stored gives step 0, and an index past the last step means
-  // that the tour is closed.
-  const [stepIndex, setStepIndex] = useState(() => Number(sessionStorage.getItem('tour')));
+  // The progress survives a reload. Nothing stored gives step 0.
+  const [progress, setProgress] = useState(() => Number(sessionStorage.getItem('tour')));
   const { act, isBusy, failure } = useAction();
   const [first, , third] = cluster.nodes;
   const isApplicable = cluster.local && !cluster.readOnly && cluster.nodes.length === 3;
-  const steps = isApplicable && first && third ? buildSteps(first.id, third.id) : [];
-  const step = steps[stepIndex];
+  const isOpen = isApplicable && first && third && progress < CLOSED;
+  const steps = isOpen ? buildSteps(first.id, third.id) : [];
+  const stepIndex = isOpen ? findFittingStep(progress, cluster.nodes) : undefined;
+  const step = steps[stepIndex ?? -1];
   const goToStep = (to: number) => {
     sessionStorage.setItem('tour', String(to));
-    setStepIndex(to);
+    setProgress(to);
   };
   useEffect(() => {
-    const onAction = (done: UserAction) => step?.isCompletedBy(done) && goToStep(stepIndex + 1);
+    if (stepIndex === undefined) return undefined;
+    if (stepIndex !== progress) goToStep(stepIndex);
+    const onAction = (done: UserAction) => step?.isCompletedBy?.(done) && goToStep(stepIndex + 1);
     actionListeners.add(onAction);
     return () => void actionListeners.delete(onAction);
   });
-  if (step === undefined) return null;
+  if (!isOpen) return null;
+  const closeButton = (
+    <button class="quiet" onClick={() => goToStep(CLOSED)}>
+      Close
+    </button>
+  );
+  if (stepIndex === undefined || step === undefined) {
+    return (
+      <aside class="tour" aria-label="Tour">
+        <p>
+          <strong>The tour is paused.</strong> It continues when all nodes are running and the
+          network is healed.
+        </p>
+        {closeButton}
+      </aside>
+    );
+  }
   const { action } = step;
   const isAtTarget = step.isAtTarget?.(params);
   const runStep = () =>
@@ -123,9 +154,7 @@ export function Tour({ cluster, params }: ViewProps) {
           {step.button}
         </button>
       )}
-      <button class="quiet" onClick={() => goToStep(steps.length)}>
-        Close
-      </button>
+      {closeButton}
     </aside>
   );
 }

@@ -29,6 +29,11 @@ export function computeClockHealth(offsetsMs: readonly number[], maxDriftMs: num
   return { offsetMs, quarantined: Math.abs(offsetMs) > maxDriftMs };
 }
 
+/** Returns the smallest offset that a measurement with this error proves. */
+export function discountError(offsetMs: number, errorMs: number): number {
+  return Math.sign(offsetMs) * Math.max(0, Math.abs(offsetMs) - errorMs);
+}
+
 /**
  * Returns the offset that the SDK adds to its own clock: the median offset of the healthy nodes
  * that it knows, or 0 if there are none.

@@ -93,14 +93,18 @@ export function countsTowardLevel({ level, zone }: LevelInZone, member: Member):
   return !isLocal(level) || member.zone === zone;
 }
 
+/** Returns the fraction of the keys that one level can serve after the loss of these nodes. */
+type FractionWithout = (lost: readonly string[]) => number;
+
 /**
- * Reports the availability of the common levels, now and after one more failure. `findUnavailable`
- * is called for each level, because a zone that is cut off from the others still serves its LOCAL
- * levels.
+ * Reports the availability of the common levels, now and after one more failure. By default, all
+ * nodes are assumed to work now. `modelLevel` replaces that assumption.
  */
 export function reportTolerance(
   placement: Placement,
-  findUnavailable: (request: LevelInZone) => readonly string[] = () => [],
+  modelLevel = (request: LevelInZone): FractionWithout =>
+    (lost) =>
+      computeAvailableFraction(placement, lost, request),
 ): Tolerance[] {
   const zones = listZones(placement.members);
   const requests = [
@@ -110,9 +114,8 @@ export function reportTolerance(
     ),
   ];
   return requests.map((request) => {
-    const unavailable = findUnavailable(request);
-    const fractionWithout = (lost: readonly Member[]): number =>
-      computeAvailableFraction(placement, [...unavailable, ...lost.map(({ id }) => id)], request);
+    const model = modelLevel(request);
+    const fractionWithout = (lost: readonly Member[]): number => model(lost.map(({ id }) => id));
     const counted = placement.members.filter((member) => countsTowardLevel(request, member));
     const now = fractionWithout([]);
     const afterNodeLoss = Math.min(...counted.map((member) => fractionWithout([member])));

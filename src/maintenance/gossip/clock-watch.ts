@@ -11,6 +11,7 @@
 
 import {
   computeClockHealth,
+  discountError,
   findConfirmedTime,
   type ClockHealth,
 } from '../../core/clocks/clock-health.js';
@@ -185,8 +186,7 @@ export class ClockWatch {
  * quarantine.
  */
 function computeMinOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): number {
-  const offsetMs = baseMs - ownBaseMs;
-  return Math.sign(offsetMs) * Math.max(0, Math.abs(offsetMs) - roundTripMs / 2);
+  return discountError(baseMs - ownBaseMs, roundTripMs / 2);
 }
 
 /** Adds a sample, and drops older ones that contradict it: the peer's clock was set since. */

@@ -14,7 +14,7 @@ import {
 import { reaches } from '../../../cli/admin/peers.js';
 import { Readiness } from '../../../cli/commands/serve/readiness.js';
 import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
-import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
+import { reportLiveTolerance } from '../../../cli/admin/tolerance/availability.js';
 import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import {

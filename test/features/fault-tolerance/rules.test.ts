@@ -29,7 +29,7 @@ import {
   isOutOfService,
 } from '../../../cli/admin/tolerance/stop-turn.js';
 import { formatShare, formatTolerance } from '../../../cli/admin/tolerance/tolerance-view.js';
-import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
+import { reportLiveTolerance } from '../../../cli/admin/tolerance/availability.js';
 import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { findIgnoredSettings, type ExplicitSettings } from '../../../src/node/ignored-settings.js';

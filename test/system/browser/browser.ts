@@ -30,6 +30,7 @@ export async function runConsole(...args: string[]) {
   if (typeof address !== 'string') throw new Error(`The console ended: ${stderr}`);
   return {
     address,
+    signal: (name: NodeJS.Signals) => void child.kill(name),
     async [Symbol.asyncDispose]() {
       child.kill();
       await exited;

@@ -10,9 +10,9 @@ import type { AddressInfo } from 'node:net';
 import type { Browser } from 'playwright-core';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
-import { KVCTL } from '../../support/kvctl.js';
+import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { setAccess } from '../../support/set-access.js';
-import { launchBrowser, openPage, runConsole, shows } from './browser.js';
+import { launchBrowser, openPage, press, runConsole, shows } from './browser.js';
 
 let browser: Browser;
 let cluster: InProcessCluster;
@@ -45,13 +45,50 @@ test('a custom role sees the pages that it is allowed, and an explanation on the
   await using served = await startConsoleAs('orders');
   await using tab = await openPage(browser, served.address);
   await shows(tab.page, 'Partitions', '256 equal');
-  await shows(tab.page, 'Fault tolerance', /QUORUM, LINEARIZABLE\s*any\s*100 %\s*0 %\s*0 %/);
+  await shows(tab.page, 'Fault tolerance', /QUORUM, LINEARIZABLE\s*any\s*100 %\s*–\s*0 %\s*0 %/);
   for (const place of ['requests', 'requests?tab=log', 'keys']) {
     await tab.go(place);
     await tab.page.getByText('Your role does not allow this').waitFor();
   }
   await tab.page.getByLabel('Prefix').fill('orders/');
   await shows(tab.page, 'Keys', 'No keys here');
+  expect(tab.problems).toEqual([]);
+});
+
+test('over TLS, a reader sees three nodes and their keys, and is told why it cannot write', async () => {
+  await using three = await InProcessCluster.start(3, { tls: true });
+  const [admin, reader] = [
+    await three.ca.identity('admin', 'a'),
+    await three.ca.identity('reader', 'r'),
+  ];
+  const options = { endpoints: three.endpoints };
+  await kvctlOk(
+    `put note kept --consistency ALL --identity ${three.write('admin', admin)}`,
+    options,
+  );
+  const flags = [
+    '--endpoints',
+    three.endpoints.join(),
+    '--identity',
+    three.write('reader', reader),
+  ];
+  await using served = await runConsole(KVCTL, 'ui', ...flags);
+  await using tab = await openPage(browser, served.address);
+  const { page } = tab;
+  await page.getByRole('heading', { name: 'tolerate a node failure: 3 of 3' }).waitFor();
+  await tab.go('keys?key=note');
+  for (const id of ['n1', 'n2', 'n3']) await shows(page, id, /in sync.*kept/);
+  await press(page, 'Get');
+  await shows(page, 'Receipt', /took.*kept/);
+  await press(page, 'Edit');
+  await press(page, 'Save at QUORUM');
+  await shows(page, 'Receipt', /FORBIDDEN.*It had no effect/);
+  await tab.go('requests');
+  await page.getByText('Your role does not allow this').waitFor();
+  await three.node('n3').stop();
+  await tab.go('cluster');
+  await page.getByRole('heading', { name: 'one more node failure: 2 of 3' }).waitFor();
+  await shows(page, 'Findings', 'n3 is not running');
   expect(tab.problems).toEqual([]);
 });
 

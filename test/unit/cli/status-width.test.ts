@@ -57,7 +57,8 @@ function member(id: string, at: number, changes: Partial<NodeStatusReport> = {})
     ...changes,
   };
   const [address, zone] = [addressOf(id), `eu-central-1${'abc'[at % 3]}`];
-  return { id, address, zone, endpoint: address, report, roundTripMs: 10 + at, reason: '' };
+  const measured = { roundTripMs: 10 + at, clockOffsetMs: report.offsetMs };
+  return { id, address, zone, endpoint: address, report, ...measured, reason: '' };
 }
 
 /** Renders the status, and checks its width. */

@@ -3,7 +3,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import uPlot from 'uplot';
 import { POLL_INTERVAL_MS, type Sample } from '../../api.js';
-import { displayCount, displayMs, displayTime } from '../format.js';
+import { displayCount, displayMs, displaySecond } from '../format.js';
 
 const HEIGHT = 56;
 /** The time axis covers at least this long, even if there are fewer samples. */
@@ -66,9 +66,7 @@ function Chart(props: (typeof CHARTS)[number] & { samples: readonly Partial<Samp
       <div class={`plot ${tone}`} ref={container} aria-hidden="true" />
       <p class="row muted">
         <span class="grow">
-          {hoveredMs
-            ? displayTime(hoveredMs).slice(0, -'.000'.length)
-            : `last ${Math.round(spanMs / 1_000)} s`}
+          {hoveredMs ? displaySecond(hoveredMs) : `last ${Math.round(spanMs / 1_000)} s`}
         </span>
         {knownValues.length > 0 && <span>peak {format(Math.max(...knownValues))}</span>}
       </p>

@@ -20,6 +20,7 @@ const TOLERANCE_COLUMNS: readonly TableColumn<ToleranceRow>[] = [
   ['Level', ({ level }) => <strong>{level}</strong>],
   ['From zone', ({ zones }) => zones, 'muted'],
   ['Now', ({ now }) => now, 'figure'],
+  ['Except through', ({ exceptThrough }) => exceptThrough || NONE],
   ['If a node fails', ({ afterNodeLoss }) => afterNodeLoss, 'figure'],
   ['If a zone fails', ({ afterZoneLoss }) => afterZoneLoss, 'figure'],
 ];
@@ -36,8 +37,12 @@ export function ClusterView({ cluster, params }: ViewProps) {
       <div class="headline">
         <StatusIcon tone={clusterHealth(cluster).tone} />
         <div>
-          <h1 aria-live="polite">{cluster.verdict}</h1>
-          <p class="clipped">{summarizeHealth(cluster)}</p>
+          <h1 aria-live="polite">
+            {cluster.isOutdated ? 'The state of the cluster is unknown.' : cluster.verdict}
+          </h1>
+          <p class="clipped">
+            {cluster.isOutdated ? `Last seen: ${cluster.verdict}` : summarizeHealth(cluster)}
+          </p>
         </div>
         {canInjectFaults && <ClusterFaults cluster={cluster} />}
       </div>

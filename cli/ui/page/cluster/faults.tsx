@@ -8,14 +8,15 @@ import { FailureNotice } from '../components.js';
 const DELAYS_MS = [0, 10, 50, 200, 1_000];
 const SKEWS_MS = [-2_000, -300, 0, 300, 2_000];
 
-const hasExited = ({ state }: NodeRow) => ['killed', 'died', 'stopped'].includes(state);
+const hasExited = ({ state }: NodeRow) =>
+  ['killed', 'died', 'stopped', 'never started'].includes(state);
 
 /** Provides helpers that inject faults, and a toast that shows the last error. */
 function useFaults() {
   const { act, isBusy, failure, setFailure } = useAction();
   const inject = (fault: Fault) => void act('fault', { fault });
   const button = (label: string, fault: Fault, isEnabled = true) => (
-    <button disabled={!isEnabled} aria-busy={isBusy} onClick={() => inject(fault)}>
+    <button disabled={!isEnabled || isBusy} aria-busy={isBusy} onClick={() => inject(fault)}>
       {label}
     </button>
   );
@@ -29,7 +30,7 @@ function useFaults() {
   return { act, inject, button, errorToast };
 }
 
-/** The cluster-wide controls: demo traffic, starting all nodes, and healing the network. */
+/** The cluster-wide controls: demo traffic, starting all nodes, and ending cuts, delays and skews. */
 export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterOverview }) {
   const { act, button, errorToast } = useFaults();
   // Whether the demo traffic is on.
@@ -52,11 +53,11 @@ export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterO
 }
 
 /** The controls for the selected node: isolate, pause, kill, network delay and clock skew. */
-export function NodeFaults({ node: { id: node, state, isResponding, faults } }: { node: NodeRow }) {
+export function NodeFaults(props: { node: NodeRow }) {
+  const { id: node, state, isResponding, faults } = props.node;
   const { inject, button, errorToast } = useFaults();
   const isPaused = state === 'paused';
-  // `unreachable` means that the process runs, but does not respond.
-  const hasProcess = isResponding || isPaused || state === 'unreachable';
+  const hasProcess = !hasExited(props.node);
   const menu = (label: string, kind: 'delay' | 'skew', amounts: readonly number[]) => (
     <select
       aria-label={label}
@@ -78,7 +79,7 @@ export function NodeFaults({ node: { id: node, state, isResponding, faults } }: 
     </select>
   );
   return (
-    <div class="row" role="group" aria-label={`Faults of ${node}`}>
+    <div class="row wrap" role="group" aria-label={`Faults of ${node}`}>
       <p class="grow">
         <strong>{node}</strong>{' '}
         <span class="muted">
@@ -91,7 +92,9 @@ export function NodeFaults({ node: { id: node, state, isResponding, faults } }: 
         { kind: isPaused ? 'resume' : 'pause', node },
         hasProcess,
       )}
-      {button(hasProcess ? 'Kill' : 'Start', { kind: hasProcess ? 'kill' : 'start', node })}
+      {/* These are two buttons, so that a second click cannot undo the first. */}
+      {button('Kill', { kind: 'kill', node }, hasProcess)}
+      {button(state === 'starting' ? 'Starting' : 'Start', { kind: 'start', node }, !hasProcess)}
       {menu('Delay', 'delay', DELAYS_MS)}
       {menu('Skew', 'skew', SKEWS_MS)}
       {errorToast}

@@ -5,9 +5,10 @@
 // CONFLICT, and the user may save again over the version that is stored now.
 
 import type { ComponentChildren } from 'preact';
-import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type { RequestResult, SeenValue, KeyTarget } from '../../api.js';
 import { useAction } from '../calls.js';
+import { editing, urlWithParams } from '../router.js';
 import { FailureNotice, SegmentedControl, handleSubmit } from '../components.js';
 import { fromHex, toHex, isJson, decodeUtf8, toBase64 } from './bytes.js';
 import { describeWriteGuarantee } from './request.js';
@@ -63,6 +64,11 @@ function breaksJson(before: Uint8Array, after: Uint8Array): boolean {
   return /^\s*["[{]/.test(text) && isJson(text) && !isJson(decodeUtf8(after) ?? '');
 }
 
+/** Lets the user leave without a question. */
+function stopGuarding(): void {
+  editing.hasUnsavedChanges = false;
+}
+
 export function Editor({ target, initial, currentVersion, onOutcome, onCancel, children }: Props) {
   // `act` sends an API call. `failure` is its error, or one that `showError` has set.
   const { act, isBusy, failure, setFailure } = useAction();
@@ -80,6 +86,18 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
     setDraft(toDraft(initial.bytes));
     form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
   }, [initial.seen.version, initialBytesUnlessEmpty]);
+  const isChanged = useMemo(
+    () => ttl !== '' || draft.content !== toDraft(initial.bytes, draft.format).content,
+    [ttl, draft],
+  );
+  useLayoutEffect(() => {
+    editing.hasUnsavedChanges = isChanged;
+    return stopGuarding;
+  }, [isChanged]);
+  const cancel = () => {
+    stopGuarding();
+    onCancel();
+  };
   const showError = (message: string, code = 'USAGE', advice = '') =>
     setFailure({ code, message, advice, outcome: 'none' });
   // Returns the draft's bytes. For invalid hex, shows an error and returns undefined.
@@ -112,7 +130,9 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
       base64: toBase64(bytes),
       ttl: ttl.trim(),
     });
-    if (response.data) onOutcome(response.data);
+    if (response.data === undefined) return;
+    if (!response.data.failure) stopGuarding();
+    onOutcome(response.data);
   };
   return (
     <form class="editor" ref={form} onSubmit={handleSubmit(() => save(initial.seen))}>
@@ -133,6 +153,9 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
           <button type="button" onClick={() => void save(currentVersion)}>
             Overwrite the value below
           </button>
+        )}
+        {failure?.code === 'CONFLICT' && !currentVersion && (
+          <a href={urlWithParams({ key: target.key, new: '' })}>Open this key</a>
         )}
         {failure?.code === 'NOT_JSON' && (
           <button
@@ -160,7 +183,7 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
             onInput={(event) => setTtl(event.currentTarget.value)}
           />
         </label>
-        <button type="button" class="quiet" onClick={onCancel}>
+        <button type="button" class="quiet" onClick={cancel}>
           Cancel
         </button>
         <button class="primary" aria-busy={isBusy}>

@@ -19,6 +19,7 @@ import {
   Card,
   FailureNotice,
   Loading,
+  MaybeOutdated,
   FailureState,
 } from '../components.js';
 import { fromBase64 } from './bytes.js';
@@ -137,18 +138,22 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
           />
         )}
       </section>
-      {outcome && <Receipt outcome={outcome} />}
+      {outcome && <Receipt outcome={outcome} isSuperseded={isSuperseded(outcome, winner)} />}
       <Card title="Replicas" note={query.data && `partition ${query.data.partition}`}>
         <QueryResult live={query}>{(copies) => <Replicas name={key} {...copies} />}</QueryResult>
       </Card>
-      {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoadedValue} />}
-      {query.data && !hasValue && !valueBeingEdited && (
-        <div class="card">
-          <EmptyState
-            title={ABSENCE_TITLES[winner?.holds ?? ''] ?? describeMissingRecord(query.data.copies)}
-          />
-        </div>
-      )}
+      <MaybeOutdated asOfMs={query.failure && query.askedAtMs}>
+        {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoadedValue} />}
+        {query.data && !hasValue && !valueBeingEdited && (
+          <div class="card">
+            <EmptyState
+              title={
+                ABSENCE_TITLES[winner?.holds ?? ''] ?? describeMissingRecord(query.data.copies)
+              }
+            />
+          </div>
+        )}
+      </MaybeOutdated>
       {versionToDelete && (
         <ConfirmDelete
           target={target}
@@ -161,6 +166,15 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       )}
     </>
   );
+}
+
+/** Whether the value that a request read or wrote has been replaced, deleted or has expired. */
+function isSuperseded(outcome: RequestResult, winner: ReplicaCopyView | undefined): boolean {
+  if (outcome.failure || outcome.isShadowed || winner?.version === undefined) return false;
+  const hasExpired = winner.holds === 'expired' && outcome.preview !== undefined;
+  // A get of an absent key may return no version.
+  if (outcome.version === undefined) return winner.holds === 'value';
+  return hasExpired || winner.version.text > outcome.version.text;
 }
 
 const ABSENCE_TITLES: Readonly<Record<string, string>> = {

@@ -1,7 +1,7 @@
 // The list pane of the web console's Keys view: a paged key browser that treats `/` as a folder
 // separator, and reloads whenever the data changes.
 
-import { useEffect, useState } from 'preact/hooks';
+import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { KeyPage, KeyRow, KeyText } from '../../api.js';
 import { toDisplayKey } from '../../key-text.js';
 import { urlWithParams, replaceParams, type ViewProps } from '../router.js';
@@ -32,6 +32,20 @@ export function KeyList({ cluster, params }: ViewProps) {
     setPreviousPages(earlierPages);
     replaceParams({ from: to });
   };
+  const list = useRef<HTMLUListElement>(null);
+  // Another page or folder is shown from its top. A refresh of the same one keeps the position.
+  useLayoutEffect(() => {
+    if (!live.isLoading) list.current?.scrollTo(0, 0);
+  }, [live.isLoading]);
+  // Enter opens the typed key, unless the list shows that it is only the prefix of other keys.
+  const [enteredKey, setEnteredKey] = useState<KeyText>();
+  useEffect(() => {
+    if (enteredKey === undefined || live.isLoading) return;
+    setEnteredKey(undefined);
+    const first = live.failure || from ? undefined : live.data?.rows[0];
+    const isOnlyPrefix = first !== undefined && first.key !== enteredKey;
+    if (!isOnlyPrefix) replaceParams({ key: enteredKey, new: '' });
+  }, [enteredKey, live.isLoading]);
   const renderRow = ({ key, version }: KeyRow) => {
     const isFolder = !version;
     const isSelected = key === params.key;
@@ -67,10 +81,7 @@ export function KeyList({ cluster, params }: ViewProps) {
         )
       }
     >
-      <form
-        role="search"
-        onSubmit={handleSubmit(() => prefix && replaceParams({ key: prefix, new: '' }))}
-      >
+      <form role="search" onSubmit={handleSubmit(() => prefix && setEnteredKey(prefix))}>
         <KeyInput
           aria-label="Prefix"
           placeholder="Prefix, or full key + Enter"
@@ -82,7 +93,9 @@ export function KeyList({ cluster, params }: ViewProps) {
       <QueryResult live={live}>
         {({ rows }) =>
           rows.length > 0 ? (
-            <ul aria-busy={live.isLoading}>{rows.map(renderRow)}</ul>
+            <ul ref={list} aria-busy={live.isLoading}>
+              {rows.map(renderRow)}
+            </ul>
           ) : next !== undefined ? (
             <EmptyState title="All keys on this page are deleted">
               Press Next to continue.

@@ -23,10 +23,14 @@ const PLACEHOLDERS: Readonly<Record<ReplicaCopyView['holds'], string>> = {
  * whether the copies differ.
  */
 export function Replicas({ name, copies, why, differ }: KeyCopiesView & { name: KeyText }) {
+  const responded = copies.filter(({ holds }) => holds !== 'unknown');
   const copyStatus = ({ holds, wins }: ReplicaCopyView): readonly [Tone, string] => {
     if (holds === 'unknown') return ['bad', 'unreachable'];
-    if (!differ) return ['good', 'in sync'];
-    return wins ? ['good', 'wins'] : ['warn', 'behind'];
+    if (differ && wins) return ['good', 'wins'];
+    if (holds === 'nothing') return [differ ? 'warn' : 'idle', 'lacks the key'];
+    if (differ) return ['warn', 'behind'];
+    const isAlone = responded.length === 1 && copies.length > 1;
+    return isAlone ? ['idle', 'not compared'] : ['good', 'in sync'];
   };
   const winningVersion = copies.find(({ wins }) => wins)?.version;
   return (

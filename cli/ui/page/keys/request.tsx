@@ -7,7 +7,7 @@ import {
 } from '../../../../src/core/quorums/consistency.js';
 import type { RequestResult, ReceiptRows, KeyTarget } from '../../api.js';
 import { buildUrl, replaceParams, type RouteParams, type ViewProps } from '../router.js';
-import { displayMs, toSentence, displayTime } from '../format.js';
+import { displayMs, displaySecond, toSentence, displayTime } from '../format.js';
 import { Dropdown, StatusIcon, StatusBadge, type Tone } from '../components.js';
 
 const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
@@ -47,9 +47,10 @@ export function describeWriteGuarantee(level: KeyTarget['level']): string {
 }
 
 /** Shows the result of a request: which replicas responded and how fast, or why it failed. */
-export function Receipt({ outcome }: { outcome: RequestResult }) {
-  const { operation, level, via, tookMs, failure, receipt, traceId } = outcome;
-  const tone = failure ? 'bad' : outcome.isShadowed ? 'warn' : 'good';
+export function Receipt(props: { outcome: RequestResult; isSuperseded?: boolean }) {
+  const { outcome, isSuperseded } = props;
+  const { operation, level, via, atMs, tookMs, failure, receipt, traceId } = outcome;
+  const tone = failure ? 'bad' : outcome.isShadowed ? 'warn' : isSuperseded ? 'idle' : 'good';
   return (
     <section class={`card receipt ${tone}`} aria-label="Receipt" aria-live="polite">
       <header>
@@ -58,6 +59,7 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
           {OPERATIONS[operation]} at {level} through {via} {failure ? 'failed after' : 'took'}{' '}
           {displayMs(tookMs)}
         </h2>
+        <span class="muted">at {displaySecond(atMs)}</span>
         {receipt && (
           <span class="muted">
             {receipt.answered} responded, {receipt.needed} needed
@@ -69,6 +71,7 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
         {failure && <span class="chip">{failure.code}</span>} {describeResult(outcome)}{' '}
         <bdi class="mono">{outcome.preview}</bdi>
       </p>
+      {isSuperseded && <p class="muted">This is no longer the newest state of the key.</p>}
       {receipt && (
         <ul>
           {receipt.replicas.map((replica) => {

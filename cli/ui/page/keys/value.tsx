@@ -3,7 +3,7 @@
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration } from '../../../output/format.js';
 import type { ReplicaCopyView } from '../../api.js';
-import { displayTime } from '../format.js';
+import { displaySecond } from '../format.js';
 import { Card, SegmentedControl } from '../components.js';
 import { hexDump, indentJson, isJson, decodeUtf8 } from './bytes.js';
 
@@ -29,10 +29,9 @@ export function Value({ bytes, copy }: { bytes: Uint8Array; copy: ReplicaCopyVie
       ? indentJson(text).slice(0, lengthLimit && 4 * lengthLimit)
       : text.slice(0, lengthLimit);
   }, [bytes, format, lengthLimit]);
-  // The slice drops the milliseconds.
   const expiry =
     copy.expiresAtMs &&
-    `expires in ${formatDuration(Math.max(copy.expiresAtMs - Date.now(), 0))}, at ${displayTime(copy.expiresAtMs).slice(0, -4)}`;
+    `expires in ${formatDuration(Math.max(copy.expiresAtMs - Date.now(), 0))}, at ${displaySecond(copy.expiresAtMs)}`;
   return (
     <Card
       title="Value"
