@@ -30,7 +30,7 @@ import { isInContactWith, reaches } from '../peers.js';
  */
 const HUNG_COMMIT_MS = 5_000;
 
-export interface Route {
+interface Route {
   readonly coordinator: RespondingMember;
   /** The ids of the members that do not count toward the level of the coordinator's requests. */
   readonly unusable: readonly string[];
