@@ -1,9 +1,15 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { EXIT } from '../cli/output/failure.js';
+import { EXIT, requireKvError } from '../cli/output/failure.js';
 import { logFile } from './state/layout.js';
 import { LogReader } from './log-reader.js';
 import { isListening, type StartedNode } from './node-process.js';
-import { notServingReason, unreadyReason, inspectNodes, type NodeView } from './node-view.js';
+import {
+  notServingReason,
+  unreadyReason,
+  inspectNodes,
+  withClient,
+  type NodeView,
+} from './node-view.js';
 import { Problem } from './problem.js';
 import { WaitProgressLine } from './progress.js';
 import type { ClusterState } from './state/state.js';
@@ -39,6 +45,7 @@ export async function waitUntilReady(
       continue;
     }
     const views = await inspectNodes(state);
+    await initializeIfAwaited(views);
     const statuses = views
       .filter((view) => view.process === 'running')
       .map((view) => ({
@@ -68,6 +75,16 @@ export async function waitUntilReady(
     }
     await sleep(POLL_INTERVAL_MS);
   }
+}
+
+/**
+ * Runs `kvctl cluster init`, which only a cluster with TLS needs. A failure is retried at the next
+ * poll, and shows in the nodes' status.
+ */
+async function initializeIfAwaited(views: readonly NodeView[]): Promise<void> {
+  const [first] = views;
+  if (first === undefined || !views.every(({ report }) => report?.conditions.awaitsInit)) return;
+  await withClient(first.spec, (client) => client.initialize()).catch(requireKvError);
 }
 
 function startupFailure({ spec, child, logOffset }: StartedNode, context: ClusterContext): Problem {

@@ -1,5 +1,6 @@
 # From the top of a clone, or of the installed package:
 # docker build -f cluster/deploy/Dockerfile -t quorate .
+# A node needs QUORATE_IDENTITY or QUORATE_INSECURE=true, and a new cluster `kvctl cluster init`.
 FROM node:24-bookworm-slim AS build
 COPY . /build
 WORKDIR /opt/quorate/lib/node_modules/quorate

@@ -1,4 +1,5 @@
 # Three nodes, Prometheus and Grafana on one machine, without TLS. For trying things out.
+# After the first start, create the cluster: docker compose exec n1 kvctl cluster init
 name: quorate
 
 x-node: &node

@@ -7,7 +7,8 @@ interface Events {
   access: 'changed' | 'invalid';
   channel: 'refused';
   clock: 'right' | 'wrong';
-  cluster: 'identified' | 'unidentified' | 'finalized' | 'not-finalized' | 'few-replicas';
+  cluster:
+    'initializing' | 'identified' | 'unidentified' | 'finalized' | 'not-finalized' | 'few-replicas';
   disk:
     | 'failed'
     | 'full'

@@ -41,11 +41,10 @@ export interface NodeSettings {
    * member list that the cluster has agreed on. If undefined, the node saves no addresses on disk.
    */
   readonly given?: readonly Member[];
-  /**
-   * True if the node's flags name no other node to contact after a loss of its data folder. The
-   * operator should then add `--seeds`.
-   */
-  readonly needsSeeds?: boolean;
+  /** Whether empty folders form a cluster without `kvctl cluster init`. Default: false. */
+  readonly initializesItself?: boolean;
+  /** Whether this is the node of `kvctl dev`. Default: false. */
+  readonly isDevelopment?: boolean;
   /** The maximum clock skew that is tolerated between nodes. */
   readonly maxDriftMs: number;
   readonly maxValueBytes: number;
@@ -56,8 +55,8 @@ export interface NodeSettings {
   /** Addresses at which to ask where the members are, if the list is outdated. Default: none. */
   readonly seeds?: readonly string[];
   /**
-   * Set by an operator to declare that the data folder is complete, even if it looks empty or
-   * outdated.
+   * Whether an operator has declared for this start that the data folder is complete, even if it
+   * looks empty or outdated.
    */
   readonly trustFolder?: boolean;
   /**
@@ -67,10 +66,18 @@ export interface NodeSettings {
   readonly knows?: readonly string[];
 }
 
+/** The token with which an operator confirms `--trust-folder` for this data folder, once. */
+export interface TrustTokens {
+  /** Returns the token to show. It lasts across restarts, until it is used or discarded. */
+  issue(): string;
+  discard(): void;
+}
+
 /** The node's interfaces to the outside world: clock, timers, storage and network. */
 export interface NodePorts extends SystemPorts {
   /** Opens the key-value store in the node's data folder. */
   readonly opener: StoreOpener;
+  readonly trustTokens: TrustTokens;
   /** Times the disk, and traces the coordinator's calls to replicas. */
   readonly observer: { readonly disk: DiskMeter; wrapPeer(peer: Peer): Peer };
   /**

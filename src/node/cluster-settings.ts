@@ -7,7 +7,8 @@
 // 1. The settings saved in the data folder, if they list this node.
 // 2. The flags, if they list this node, and the folder has a store but no saved settings.
 // 3. The newest member list that a seed (a running node) reports.
-// 4. If no seed responds: the saved settings or the flags, where that is safe. Otherwise it waits.
+// 4. If no seed responds: the saved settings, or the flags if they list this node. Otherwise it
+//    waits. Flags alone create no cluster (maintenance/bootstrap/cluster-init.ts).
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,6 +19,7 @@ import {
   findCellsMismatch,
   hasKeyGroups,
 } from '../core/cluster/cluster-id.js';
+import { isLoopbackAddress } from '../core/cluster/host-port.js';
 import { findAddress, haveDisjointAddresses } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
 import type { ExposureOptions } from './exposure.js';
@@ -89,7 +91,7 @@ export async function findClusterSettings(flags: Flags, log: Log): Promise<Clust
 
 /**
  * Queries the seeds. If none responds, falls back to `savedWithoutSelf` (saved settings that do not
- * list this node) or to the flags where that is safe, and otherwise keeps trying.
+ * list this node) or to flags that list it, and otherwise keeps trying.
  */
 async function findThroughSeeds(
   flags: Flags,
@@ -97,24 +99,15 @@ async function findThroughSeeds(
   isMemberByFlags: boolean,
   log: Log,
 ): Promise<ClusterSettings> {
-  const { members } = flags;
   const seeds = listSeeds(flags, isMemberByFlags);
-  // A node that started alone may have been joined by others, and then lost its data. Its flags
-  // would make it start a second cluster. So if it has other nodes as seeds, it waits for them,
-  // unless the operator confirms with `--trust-folder` that nothing was lost.
-  const mayHaveGrown =
-    members.length === 1 &&
-    flags.trustFolder !== true &&
-    seeds.some((seed) => seed !== members[0]?.address);
-  const mayStartWithoutSeed = (isMemberByFlags && !mayHaveGrown) || savedWithoutSelf !== undefined;
-  const advice = isMemberByFlags ? '. If the cluster is new, start once with --trust-folder' : '';
+  const mayStartWithoutSeed = isMemberByFlags || savedWithoutSelf !== undefined;
   for (let tries = 0; ; tries++) {
     const responses = await Promise.all(seeds.map((seed) => querySeed(seed, flags)));
     const newest = findNewestWelcome(responses, flags, isMemberByFlags);
     if (newest !== undefined) return adoptFromSeed(newest, flags, isMemberByFlags);
     if (mayStartWithoutSeed) return savedWithoutSelf ?? flags;
     const problems = responses.filter((response) => typeof response === 'string').join('; ');
-    const reason = `no seed of this cluster answers; trying again (${problems})${advice}`;
+    const reason = `no seed of this cluster answers; trying again (${problems})`;
     flags.onWaiting?.(reason);
     if (tries % TRIES_PER_WARNING === 0) log.warn({ event: 'members.seeking' }, reason);
     await sleep(systemTimers, RETRY_DELAY_MS, flags.signal);
@@ -232,19 +225,23 @@ export function deriveSelfSettings({
   members,
   given = members,
   listen,
-  replication,
-  seeds = [],
-}: Flags): Pick<NodeSettings, 'address' | 'listensAt' | 'given' | 'needsSeeds'> {
+}: Flags): Pick<NodeSettings, 'address' | 'listensAt' | 'given'> {
   const listensAt = `${listen.host}:${listen.port}`;
   const specificListenAddress = ['0.0.0.0', '[::]'].includes(listen.host) ? undefined : listensAt;
   return {
     address: findAddress(members, node) ?? specificListenAddress ?? findAddress(given, node),
     listensAt,
     given,
-    // Whether the operator should add `--seeds`: with no seeds and no other replica, the node would
-    // have nobody to contact after losing its data folder.
-    needsSeeds: seeds.length === 0 && Math.min(members.length, replication) === 1,
   };
+}
+
+/**
+ * Whether the node needs no `kvctl cluster init`. A cluster without TLS that only this machine can
+ * reach is for tests or development.
+ */
+export function initializesItself({ identity, members, seeds = [] }: Flags): boolean {
+  const addresses = [...members.map(({ address }) => address), ...seeds];
+  return identity === undefined && addresses.every(isLoopbackAddress);
 }
 
 /**

@@ -11,9 +11,10 @@ import { NodeCoordinator } from '../coordinator/coordinator.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
 import { createInitialList, idsOf } from '../core/members/member-list.js';
 import { KNOWN_FEATURES, type Welcome } from '../io/messages/link.js';
-import type { Peer, ReplicaFailure } from '../io/messages/peer.js';
+import { isReplicaFailure, type Peer, type ReplicaFailure } from '../io/messages/peer.js';
 import { openAccessWatch, type AccessWatch } from '../maintenance/access-watch.js';
 import { Bootstrap } from '../maintenance/bootstrap/bootstrap.js';
+import { ClusterInit } from '../maintenance/bootstrap/cluster-init.js';
 import { ClockWatch } from '../maintenance/gossip/clock-watch.js';
 import { Gossip } from '../maintenance/gossip/gossip.js';
 import { createStoreHintsHandler, HintHolders } from '../maintenance/hints/hint-holders.js';
@@ -25,10 +26,13 @@ import { openLocalReplica, type LocalReplica } from '../replica/local-replica.js
 import { Finalizer } from '../maintenance/finalize.js';
 import { ChangeRequests } from '../maintenance/members/change-requests.js';
 import { Reconfiguration } from '../maintenance/members/reconfiguration.js';
+import { messageOrRethrow } from '../maintenance/members/member-ports.js';
 import { PeerConnections } from '../maintenance/members/peer-connections.js';
 import { AddressBook } from '../maintenance/members/address-book.js';
 import type { NodeSettings, NodePorts } from '../maintenance/node-ports.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
+
+const SEED_TIMEOUT_MS = 2_000;
 
 /**
  * Opens the data folder, creates the node's components, and starts them. Rejects with a KvError if
@@ -56,6 +60,7 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     maxRequestMs,
     memory: settings.memory,
     trustFolder: settings.trustFolder ?? false,
+    issueTrustToken: () => ports.trustTokens.issue(),
     knows: settings.knows ?? KNOWN_FEATURES,
     // These two decide how a damaged data folder may be recovered: whether other nodes have copies
     // of this node's data, and whether it is the only member.
@@ -89,6 +94,8 @@ export class Node {
   readonly connections: PeerConnections;
   /** Asks other replicas to store hints for the writes that a replica missed. */
   readonly hintHolders: HintHolders;
+  /** Creates the cluster at an operator's request. */
+  readonly init: ClusterInit;
   /** Finalizes upgrades. */
   readonly finalizer: Finalizer;
   /** Background work, such as anti-entropy, hint delivery and tombstone GC. */
@@ -114,7 +121,7 @@ export class Node {
     readonly access: AccessWatch | undefined,
     private readonly addresses: AddressBook,
   ) {
-    const { clock, timers, random, log } = ports;
+    const { clock, timers, random, log, trustTokens } = ports;
     const { node: nodeId, maxDriftMs, maxValueBytes, timing } = settings;
     const sharedDeps = {
       clock,
@@ -125,6 +132,7 @@ export class Node {
       maxDriftMs,
       timing,
       replica,
+      trustTokens,
       keyGroups: replica.keyGroups,
       placement: (): Placement => replica.memberList.layout.placement,
       isQuarantined: (): boolean => this.clockWatch.quarantined(),
@@ -148,6 +156,13 @@ export class Node {
       this.coordinator.transactions.forceDecision(intent);
     this.connections.syncWithMemberList();
 
+    this.init = new ClusterInit({
+      ...sharedDeps,
+      initializesItself: settings.initializesItself ?? false,
+      isReachable: (id) => this.#introducedPeer(id)?.reachable === true,
+      syncWithSeeds: () => Promise.all((settings.seeds ?? []).map(this.#syncWithSeed)),
+      onInitializing: () => this.#bootstrap.changed(),
+    });
     this.#bootstrap = this.#createBootstrap();
     this.#identityAgreement = new IdentityAgreement({
       ...sharedDeps,
@@ -175,7 +190,6 @@ export class Node {
       withNonMember: (member, use) => this.connections.withNonMember(member, use),
       busy: this.maintenance.busy,
       startup: this.#bootstrap,
-      needsSeeds: settings.needsSeeds ?? false,
       certifiedMember: settings.certifiedMember,
     });
     this.members = new ChangeRequests(this.reconfiguration, this.finalizer);
@@ -236,17 +250,35 @@ export class Node {
       maxValueBytes: this.#limits.maxValueBytes,
       knows: features.knows,
       needs: features.needs,
+      ...(this.settings.isDevelopment && { development: true }),
     };
   }
 
   /** Returns the connection to another member, or undefined if the id is not that of one. */
   readonly #introducedPeer = (id: string) => this.connections.introduced.get(id);
 
+  /** Adopts the member list of a seed that is not in this node's list, if its list is newer. */
+  readonly #syncWithSeed = async (address: string): Promise<void> => {
+    const { askSeed, clock } = this.ports;
+    const seed = await askSeed(address, clock.monotonicMs() + SEED_TIMEOUT_MS, () => '');
+    if (isReplicaFailure(seed) || this.replica.memberList.layout.has(seed.nodeId)) return;
+    const sync = (peer: Peer) => this.reconfiguration.exchange.sync(peer);
+    await this.connections
+      .withNonMember({ id: seed.nodeId, address, zone: '' }, sync)
+      .catch(messageOrRethrow);
+  };
+
   /** The background components, in start order. */
   get #components(): BackgroundComponent[] {
     const { connections, finalizer, maintenance, reconfiguration, access } = this;
     const startupComponents = [connections, this.#bootstrap, this.#identityAgreement, finalizer];
-    return [...startupComponents, maintenance, reconfiguration, ...(access ? [access] : [])];
+    return [
+      ...startupComponents,
+      this.init,
+      maintenance,
+      reconfiguration,
+      ...(access ? [access] : []),
+    ];
   }
 
   #createConnections(): PeerConnections {
@@ -257,8 +289,10 @@ export class Node {
       isRefused: () => this.#bootstrap.isRefused,
       newGossip: (...nodes) => this.#createGossip(...nodes),
       onRefused: (id, refusal) => this.#bootstrap.onRefused(id, refusal),
-      onIntroductionResponse: (id, response) =>
-        this.#bootstrap.onIntroductionResponse(id, response),
+      onIntroductionResponse: (id, response) => {
+        this.init.onIntroductionResponse(id, response);
+        this.#bootstrap.onIntroductionResponse(id, response);
+      },
       onPeerServing: (id) => {
         this.#identityAgreement.changed();
         this.finalizer.changed();
@@ -339,6 +373,7 @@ export class Node {
     return new Bootstrap({
       ...this.#sharedDeps,
       peerOf: this.#introducedPeer,
+      init: this.init,
       replicaGroups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
       whyCutOff: () => this.addresses.whyCutOff(),
@@ -354,7 +389,13 @@ export class Node {
   /** Registers the callbacks that notify components and peers when this node's state changes. */
   #subscribeToChanges(): void {
     const { replica, connections, reconfiguration } = this;
+    // Once the node serves all its data, a token that it has shown earlier must not work any more.
+    const discardNeedlessToken = (): void => {
+      if (replica.connected && replica.memberList.hasAllPartitions)
+        this.ports.trustTokens.discard();
+    };
     replica.memberList.onChange = () => {
+      discardNeedlessToken();
       if (connections.syncWithMemberList()) this.#bootstrap.changed();
       reconfiguration.changed();
     };
@@ -363,6 +404,7 @@ export class Node {
       for (const peer of connections.others) peer.announce();
     };
     replica.servingState.onChange = () => {
+      discardNeedlessToken();
       // The disk may now have changes that the buffer of recent changes lacks, so invalidate the
       // positions that watches hold in that buffer.
       replica.changes.endEpoch();

@@ -112,9 +112,10 @@ export interface EmbeddedNode extends AsyncDisposable {
   /** Returns the state of this node and its peer connections. */
   status(): Promise<EmbeddedNodeStatus>;
   /**
-   * Waits until the node is serving. A new node first waits for other members, and a node that lost
-   * its data is rebuilt first. Rejects with CANCELLED if `signal` is aborted, or with UNAVAILABLE
-   * if the node is stopped.
+   * Waits until the node is serving. A new cluster first waits for its members and, unless it is on
+   * loopback without an identity, for `kvctl cluster init`. A node that lost its data is rebuilt
+   * first. Rejects with CANCELLED if `signal` is aborted, or with UNAVAILABLE if the node is
+   * stopped.
    */
   ready(options?: { readonly signal?: AbortSignal | undefined }): Promise<void>;
   /**

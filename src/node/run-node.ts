@@ -24,6 +24,7 @@ import { listRelevantRounds, createRepairHandlers } from './repairs.js';
 import { startServer } from './server.js';
 import { reportStatus } from './status.js';
 import { StopAnnouncement } from './stop-announcement.js';
+import { TrustTokenFile } from './trust-token.js';
 import type { GrpcServer } from '../wire/server/grpc-server.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 import type { AccessControl } from '../wire/access/access-guard.js';
@@ -41,7 +42,7 @@ import {
   type ExposureOptions,
 } from './exposure.js';
 import { AuditLog } from '../io/audit-log.js';
-import type { NodeSettings } from '../maintenance/node-ports.js';
+import type { NodeSettings, TrustTokens } from '../maintenance/node-ports.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection-limits.js';
 import { NodeSecurity } from '../wire/tls/node-security.js';
 import { Observer } from '../observe/observer.js';
@@ -49,6 +50,7 @@ import {
   findClusterSettings,
   saveClusterSettings,
   deriveSelfSettings,
+  initializesItself,
   type ClusterSettings,
   type SeedWaitOptions,
 } from './cluster-settings.js';
@@ -72,6 +74,8 @@ export interface NodeOptions extends NodeSettings, ExposureOptions, SeedWaitOpti
    * Default: none.
    */
   readonly explicit?: ExplicitSettings;
+  /** The value of `--trust-folder`. If it is the folder's token, it sets `trustFolder`. */
+  readonly trustToken?: string | undefined;
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
   /** Whether the process runs nothing else, so that the node may turn off LevelDB's memory maps. */
@@ -111,11 +115,14 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
     // it read the store's files with `pread`, so that a bad sector cannot crash the process.
     if (options.ownsProcess === true) await useUpMemoryMaps(options.data, output);
     const threads = await checkThreadPool((options.memory ?? SMALL_MEMORY).threads, output);
+    const trustFolder = await redeemTrustToken(options, output);
     const node = await restartAfterDamage(output, (onDamage, signal) => {
       // A restart turns `trustFolder` off. The operator vouched for the folder at the first start,
       // not for later damage.
       const isRestart = signal !== undefined;
-      const startOptions = isRestart ? { ...options, trustFolder: false, signal } : options;
+      const startOptions = isRestart
+        ? { ...options, trustFolder: false, signal }
+        : { ...options, trustFolder };
       return startOnce(
         startOptions,
         createDiskEnvironment(startOptions, { lock, threads, onDamage }),
@@ -134,6 +141,23 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   }
 }
 
+/** Returns whether the operator has confirmed this data folder, and logs what the setting did. */
+async function redeemTrustToken({ trustToken, data }: NodeOptions, log: Log): Promise<boolean> {
+  if (trustToken === undefined) return false;
+  const isTrusted = await new TrustTokenFile(data).redeem(trustToken);
+  if (isTrusted)
+    log.warn(
+      { event: 'node.trusts-folder' },
+      'started with --trust-folder: if this node has lost acknowledged writes, they may now be lost permanently. The token is used up, so remove the setting',
+    );
+  else
+    log.warn(
+      { event: 'node.settings', setting: 'trust-folder' },
+      `trust-folder has no effect: ${trustToken} is not the token of this data folder, or is used up. Remove the setting. If the node needs a token, it shows one`,
+    );
+  return isTrusted;
+}
+
 /** Runs a node like {@link runNode}, but on the given store and clock, for tests. */
 export async function runMemoryNode(
   options: NodeOptions,
@@ -147,6 +171,8 @@ export async function runMemoryNode(
     // The test store enables faults internally, which is not an operator's choice to report.
     reportsUnsafeFaults: false,
     folder: { problem: undefined, recordFiles() {} },
+    // A store in memory has no later start that an operator could confirm.
+    trustTokens: { issue: () => 'TOKEN', discard() {} },
     findClusterSettings: async () => options,
     saveClusterSettings() {},
     createOpener: () => opener,
@@ -160,6 +186,7 @@ interface NodeEnvironment {
   readonly faults: InjectedFaults;
   readonly reportsUnsafeFaults: boolean;
   readonly folder: Pick<FolderGuard, 'problem' | 'recordFiles'>;
+  readonly trustTokens: TrustTokens;
   /** The cluster's name, id and members, from the data folder, the seeds or the flags. */
   findClusterSettings(log: Log): Promise<ClusterSettings>;
   saveClusterSettings(clusterSettings: ClusterSettings, log: Log): void;
@@ -181,6 +208,7 @@ function createDiskEnvironment(options: NodeOptions, disk: DiskContext): NodeEnv
     faults: new InjectedFaults(),
     reportsUnsafeFaults: options.unsafeFaults,
     folder,
+    trustTokens: new TrustTokenFile(options.data),
     findClusterSettings: (log) => findClusterSettings(options, log),
     saveClusterSettings: (clusterSettings, log) =>
       saveClusterSettings(options.data, clusterSettings, log),
@@ -213,18 +241,20 @@ async function startOnce(
   const clusterSettings = await environment.findClusterSettings(log);
   const { cluster } = clusterSettings;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  const facts = describeCluster({ ...options, ...clusterSettings }, () => createdNode);
+  const settings = { ...options, ...clusterSettings };
+  const facts = describeCluster(settings, () => createdNode);
   const system = { ...systemPorts, clock };
   const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(linkOptions, security, log);
   const loopback = new LoopbackNameCheck(options.listen, log);
   const stopLoggingAssertions = logFailedAssertions(log);
   const node = await createNode(
-    { ...options, ...clusterSettings, ...deriveSelfSettings(options) },
+    { ...settings, ...deriveSelfSettings(options), initializesItself: initializesItself(settings) },
     {
       ...system,
       log,
       opener: environment.createOpener(log, () => createdNode),
+      trustTokens: environment.trustTokens,
       revocations: security && revocations,
       observer,
       ...links.ports,
@@ -294,6 +324,7 @@ async function startOnce(
       repairs: createRepairHandlers(node, clock),
       samplePartition: (partition) => node.replica.samplePartition(partition),
       needs: () => node.replica.features.needs,
+      initialize: (deadlineMs) => node.init.initialize(deadlineMs),
       finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
       ...(options.unsafeFaults ? { faults } : {}),
       limits,
@@ -447,6 +478,7 @@ function createAccessControl(
 ): AccessControl {
   return {
     roles: () => node.access?.roles,
+    whyNotServing: () => (node.init.isAwaited ? node.init.explain() : ''),
     revocations,
     audit,
     onRateLimited(role) {

@@ -19,6 +19,7 @@ import { memoryLimitBytes } from '../io/resources.js';
 import { NODE_ROLE } from '../wire/tls/certificate.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 import type { ExplicitSettings } from './ignored-settings.js';
+import { TRUST_TOKEN } from './trust-token.js';
 
 export type NodeConfig = Readonly<ReturnType<typeof applyDefaults>>;
 
@@ -61,8 +62,8 @@ const HELP = {
   'metrics-port [HOST:]PORT':
     'serve /metrics and the health checks here, without TLS; HOST defaults to 127.0.0.1 (default: disabled)',
   'otlp-endpoint URL': 'OpenTelemetry collector that receives spans over OTLP/HTTP (default: none)',
-  'trust-folder':
-    'DANGER: serve even though the data folder may have lost writes. Use for a single start, and only if peers cannot rebuild the node',
+  'trust-folder TOKEN':
+    'DANGER: serve even though the data folder may have lost writes. Use it only if the node asks for it: the token that it shows works once, for that folder',
   'unsafe-faults': 'let anyone who can reach the node inject faults; only for tests and demos',
   'log-level LEVEL': 'debug, info, warn or error (default: info)',
   'log-format FORMAT': 'json or pretty (default: pretty on a terminal, otherwise json)',
@@ -152,7 +153,14 @@ const schemas = {
       'must be a URL like http://HOST:4318, without a password',
     ),
   ),
-  'trust-folder': booleanSchema(),
+  'trust-folder': v.pipe(
+    v.unknown(),
+    v.transform((value) => (String(value) === 'false' ? undefined : String(value))),
+    v.check(
+      (token) => token === undefined || TRUST_TOKEN.test(token),
+      'must be the token that the node shows when it cannot serve. Start the node without this setting, and see `kvctl cluster status`',
+    ),
+  ),
   'unsafe-faults': booleanSchema(),
   'log-level': v.picklist(['debug', 'info', 'warn', 'error'], 'must be debug, info, warn or error'),
   'log-format': v.picklist(['json', 'pretty'], 'must be json or pretty'),
@@ -293,7 +301,7 @@ function applyDefaults(values: Values, source: SettingSource) {
     metricsHost: values['metrics-port']?.host,
     identity,
     insecure: values.insecure ?? false,
-    trustFolder: values['trust-folder'] ?? false,
+    trustToken: values['trust-folder'],
     unsafeFaults: values['unsafe-faults'] ?? false,
     logLevel: values['log-level'] ?? 'info',
     logFormat: values['log-format'] ?? (source.isTerminal ? 'pretty' : 'json'),

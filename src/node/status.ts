@@ -156,6 +156,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       loopbackAddress: sources.loopbackAddress,
       trustFolder: sources.trustFolder,
       unsafeFaults: sources.unsafeFaults,
+      awaitsInit: node.init.isAwaited,
       limitedRoles: Array.from(sources.rateLimitedByRole, ([role, { calls, atMs }]) => ({
         role,
         calls,

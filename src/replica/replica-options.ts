@@ -21,7 +21,9 @@ import type { DiskMeter } from '../io/observations.js';
  * - `knows`: the features that this release supports.
  */
 export interface LocalReplicaOptions
-  extends SystemPorts, Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'> {
+  extends
+    SystemPorts,
+    Pick<DamageOptions, 'trustFolder' | 'issueTrustToken' | 'hasCopies' | 'isAlone' | 'knows'> {
   readonly opener: StoreOpener;
   /** The cluster and node that the data folder must belong to. */
   readonly identity: FolderIdentity;

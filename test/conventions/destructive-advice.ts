@@ -108,10 +108,6 @@ export const ADVICE: readonly Advice[] = [
         'if one never comes',
       ],
       'src/maintenance/bootstrap/rebuild-messages.ts': folders('whose volume is not mounted'),
-      'src/node/cluster-settings.ts': [
-        'features/membership/cluster-settings',
-        'unless it is trusted',
-      ],
       'src/replica/folder/damaged-folder.ts': ['system/long/operating', 'recover readable records'],
     },
   },

@@ -4,6 +4,7 @@ import { eventually } from '../support/eventually.js';
 import { kvctlOk } from '../support/kvctl.js';
 import { freePorts } from '../support/ports.js';
 import { NodeProcess } from '../support/process-cluster.js';
+import { untilReady } from '../support/readiness.js';
 import { tempFolder } from '../support/temp-folder.js';
 import { kvctlOf } from './checkout.js';
 import { archiveFolders } from './record-folders.js';
@@ -32,7 +33,8 @@ export async function recordApplication(checkout: string, target: string): Promi
   try {
     await kvctlOk(`cert init test --members n1=${endpoint} --valid-for 3650d`, options);
     node.launch();
-    await eventually('it is finalized', () => node.log.includes('the cluster is finalized'));
+    node.clientIdentity = join(cwd, 'test/admin.pem');
+    await untilReady([node]);
     await using kv = await sdk.connect({ identity: join(cwd, 'test/admin.pem') });
     await fillQueue(kv);
     await runSagas(kv);

@@ -1,8 +1,8 @@
 import { join } from 'node:path';
-import { eventually } from '../support/eventually.js';
 import { kvctlOk } from '../support/kvctl.js';
 import { freePorts } from '../support/ports.js';
 import { NodeProcess } from '../support/process-cluster.js';
+import { untilReady } from '../support/readiness.js';
 import { tempFolder } from '../support/temp-folder.js';
 import { kvctlOf } from './checkout.js';
 import { archiveFolders } from './record-folders.js';
@@ -22,7 +22,8 @@ export async function recordSecured(checkout: string, target: string): Promise<v
     // OpenSSL goes by the clock of the machine, which is years ahead of the recording.
     await kvctlOk(`cert init test --members n1=${endpoint} --valid-for 3650d`, options);
     node.launch();
-    await eventually('it is finalized', () => node.log.includes('the cluster is finalized'));
+    node.clientIdentity = join(cwd, 'test/admin.pem');
+    await untilReady([node]);
     for (const line of [
       'put orders/1 kept',
       'cluster zone n1 moved',

@@ -79,6 +79,7 @@ export async function startRelay(
     observer: idleObserver(),
     sizes: NO_SIZES,
     needs: () => [],
+    initialize: notAsked,
     finalize: async () => [],
     ...system,
     listen: '127.0.0.1:0',

@@ -396,6 +396,7 @@ export async function startFakeNode(options: FakeNodeOptions = {}): Promise<Fake
     release: '0.11.0',
     status: () => ({ ...STATUS, upgrade: { ...STATUS.upgrade, knows } }),
     needs: () => needs,
+    initialize: async () => {},
     finalize: async () => [],
     repairs: options.repairs ?? NO_REPAIRS,
     ...(options.faults === undefined ? {} : { faults: options.faults }),

@@ -13,7 +13,7 @@ import { MemoryDisk } from './memory-disk.js';
 import { freePorts } from './ports.js';
 import { untilReady } from './readiness.js';
 import { removeTempFolder, tempFolder } from './temp-folder.js';
-import { settingsFor } from './unary-calls.js';
+import { askAs, settingsFor } from './unary-calls.js';
 
 /** Flags of `kvctl serve`, by their names without the leading dashes. */
 type Flags = Readonly<Partial<Record<SettingName, unknown>>>;
@@ -39,6 +39,7 @@ export class InProcessNode {
   readonly disk = new MemoryDisk();
   readonly #faults = new InjectedFaults();
   #running: RunningNode | undefined;
+  #identityFile = '';
 
   constructor(
     readonly id: string,
@@ -52,6 +53,7 @@ export class InProcessNode {
   async start(flags: Flags = {}): Promise<void> {
     await this.stop();
     const { inMemory = false, limits } = this.options;
+    this.#identityFile = (flags.identity ?? this.ownFlags.identity) as string;
     const config = loadConfig({
       flags: { ...this.ownFlags, ...(inMemory && IN_MEMORY_FLAGS), ...flags },
       environment: {},
@@ -79,6 +81,11 @@ export class InProcessNode {
   async status(): Promise<NodeStatusReport> {
     if (this.#running === undefined) throw new Error(`${this.id} was never started`);
     return this.#running.status();
+  }
+
+  /** Calls `Cluster.Init` with the node's own identity, which has the rights of an admin. */
+  initialize(): Promise<void> {
+    return askAs(this.#identityFile, this.endpoint, (client) => client.initialize());
   }
 
   /** Works only with the option `inMemory`. */

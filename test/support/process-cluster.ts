@@ -70,6 +70,10 @@ export class NodeProcess {
     return this.ask((client) => client.status());
   }
 
+  initialize(): Promise<void> {
+    return this.ask((client) => client.initialize());
+  }
+
   /** Resolves with the exit code once the process has ended, or with null if a signal ended it. */
   async ended(): Promise<number | null> {
     const child = this.#child;

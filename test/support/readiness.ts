@@ -6,12 +6,15 @@ interface Status {
   readonly state: string;
   readonly reason: string;
   readonly peers: readonly { readonly nodeId: string; readonly state: string }[];
+  readonly conditions?: { readonly awaitsInit: boolean };
 }
 
 /** A real node, in this process or in another. */
 export interface ObservedNode {
   readonly id: string;
   status(): Promise<Status>;
+  /** Calls `Cluster.Init` as an admin. */
+  initialize?(): Promise<void>;
   /** A wait fails at once if the node's process has exited. */
   readonly hasExited?: boolean;
   /** Shown if a wait fails. */
@@ -20,10 +23,14 @@ export interface ObservedNode {
 
 /**
  * Waits until the nodes are ready: each one serves, and sends requests to all of `peers`. They may
- * be only a part of their cluster.
+ * be only a part of their cluster. If it is new, this initializes it, as an operator would.
  */
 export function untilReady(nodes: readonly ObservedNode[], peers = nodes): Promise<void> {
-  return untilAll(nodes, (report, { id }) => {
+  return untilAll(nodes, async (report, node) => {
+    const { id } = node;
+    // The call is refused while a member is missing, and the next poll repeats it.
+    if (report.conditions?.awaitsInit && node === nodes[0])
+      return node.initialize?.().then(() => 'is initialized', String) ?? describeState(report);
     if (report.state !== 'serving') return describeState(report);
     const connected = report.peers.filter(({ state }) => state === 'connected');
     const missing = peers.filter(
@@ -49,7 +56,10 @@ function describeState({ state, reason }: Status): string {
 /** Polls until no node has a problem. Fails with the last problems, and the logs of those nodes. */
 async function untilAll(
   nodes: readonly ObservedNode[],
-  findProblem: (report: Status, node: ObservedNode) => string | undefined,
+  findProblem: (
+    report: Status,
+    node: ObservedNode,
+  ) => Promise<string | undefined> | string | undefined,
 ): Promise<void> {
   const check = async (node: ObservedNode): Promise<string[]> => {
     const problem = await node.status().then(

@@ -68,6 +68,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
       maxDriftMs: 500,
       maxValueBytes: 1_000,
       timing: DEFAULT_TIMING,
+      initializesItself: true,
     },
     {
       clock: time.clockWithSkew(skewMs),
@@ -76,6 +77,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
       log: silentLog,
       opener: createMemoryStoreOpener(),
       observer: NO_OBSERVER,
+      trustTokens: { issue: () => 'TOKEN', discard() {} },
       peerTo,
       release: () => undefined,
       onList: () => {},

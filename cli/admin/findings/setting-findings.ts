@@ -116,14 +116,6 @@ function* checkDangerousFlags(
   { id, report: { conditions } }: RespondingMember,
   status: ClusterStatus,
 ): Iterable<Finding> {
-  if (conditions.trustFolder) {
-    yield {
-      trouble: 'trusts-folder',
-      node: id,
-      sentence: `${id} runs with --trust-folder. If restarted with that flag, it would serve even if it had lost writes.`,
-      advice: 'Remove the setting, and restart the node once all nodes are serving.',
-    };
-  }
   if (conditions.unsafeFaults && !isLocalCluster(status)) {
     yield {
       trouble: 'unsafe-faults',

@@ -1,4 +1,5 @@
 import { membersCommand } from './members.js';
+import { initCommand } from './init.js';
 import { finalizeCommand } from './finalize.js';
 import { addCommand } from './add.js';
 import { removeCommand } from './remove.js';
@@ -19,8 +20,9 @@ import { placementCommand } from './placement.js';
 export function clusterCommand(): KvCommand {
   return new KvCommand(
     'cluster',
-    'inspect the cluster, change its membership, or finalize an upgrade',
+    'create or inspect the cluster, change its membership, or finalize an upgrade',
   )
+    .addCommand(initCommand())
     .addCommand(statusCommand())
     .addCommand(membersCommand())
     .addCommand(placementCommand())

@@ -240,8 +240,6 @@ function* listAdviceAfter(
   if (identity && change.kind === 'add' && clusterUsesZones)
     for (const id of idsOf(change.nodes).filter((one) => unzoned.includes(one)))
       yield `warning: ${id} is in the zone "default". To move it: kvctl cluster zone ${id} ZONE`;
-  // `withoutSeeds` lists members that would know of no other node after losing their data folder.
-  if (end.members.length > 1) yield* end.withoutSeeds.map(formatSeedsWarning);
   for (const id of listRemovedIds(change, before)) {
     if (change.kind === 'rescue') yield `Never start ${id} again with its data folder.`;
     else if (change.absent.includes(id))
@@ -258,10 +256,6 @@ function listRemovedIds(change: MemberChange, before: readonly Member[]): readon
   return (
     cells.map(({ members }) => idsOf(members)).find((ids) => ids.includes(change.id)) ?? [change.id]
   );
-}
-
-export function formatSeedsWarning(id: string): string {
-  return `warning: with an empty folder, ${id} would start a new cluster. Add --seeds to its flags.`;
 }
 
 export function printChangeResult(

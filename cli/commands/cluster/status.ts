@@ -19,7 +19,6 @@ import { describeUpgrade, explainRejection } from '../../admin/upgrade-view.js';
 import { listIdentityWarnings } from '../../admin/identity-notes.js';
 import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
-import { formatSeedsWarning } from './run-change.js';
 import {
   checkStaleCopies,
   isStaleCopy,
@@ -151,8 +150,6 @@ The last lines list the features that all nodes support, and the next step of a 
       if (change !== undefined) note(`${change}; see \`kvctl cluster changes\``);
       for (const node of nodes) {
         const { id, report, reason } = node;
-        // `needsSeeds`: after losing its data folder, the node would know of no member to contact.
-        if (report?.memberChange?.needsSeeds === true) note(formatSeedsWarning(id));
         // A stale copy is a process on an old data folder that responded under the member's id.
         const name = isStaleCopy(node) ? `${id} at ${reporterAddressOf(node)}` : id;
         // Set if other members reject the node because its release is too old.

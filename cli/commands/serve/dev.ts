@@ -80,7 +80,8 @@ async function runDevNode(options: DevOptions): Promise<void> {
   note(`Try: ${LOCAL_KVCTL} put greeting hello${endpointsFlag}`);
   try {
     // The environment may describe a real node, which this one must not become.
-    await serve(loadConfig({ flags, environment: {}, file: undefined, isTerminal: true }));
+    const config = loadConfig({ flags, environment: {}, file: undefined, isTerminal: true });
+    await serve({ ...config, isDevelopment: true });
   } finally {
     if (options.data === undefined) rmSync(data, { recursive: true, force: true });
   }

@@ -46,7 +46,7 @@ file are resolved against its directory.
 Examples:
   # A single node, reachable only from this machine
   kvctl serve --node n1 --members n1=127.0.0.1:7101 --data ./data
-  # A cluster member with TLS
+  # A cluster member with TLS. When all members of a new cluster run: kvctl cluster init
   kvctl serve --identity n1.pem --data /var/lib/quorate
   # A cluster member without TLS
   kvctl serve --node n1 --members n1=10.0.0.1:7101/a,n2=10.0.0.2:7101/b,n3=10.0.0.3:7101/c --data /var/lib/quorate --insecure`,
@@ -93,7 +93,10 @@ Examples:
  * Runs a node until SIGTERM or SIGINT. Startup may wait indefinitely for seed nodes, so signal
  * handling and health checks are set up before it.
  */
-export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
+export async function serve(
+  config: NodeConfig & Pick<NodeOptions, 'isDevelopment'>,
+  warnings: readonly string[] = [],
+): Promise<void> {
   // Node.js sizes its thread pool at the first asynchronous file operation, so the variable is set
   // first. In older versions of Node.js, even loading a module is such an operation. `chooseCount`
   // keeps a value that the operator has set.
@@ -187,12 +190,6 @@ function logSettings(config: NodeConfig, log: Log): void {
     log.warn(
       { event: 'node.settings', memoryBytes, limitBytes },
       `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be slowed down or killed as data grows. Lower --memory, or give it more memory`,
-    );
-  }
-  if (config.trustFolder) {
-    log.warn(
-      { event: 'node.trusts-folder' },
-      'started with --trust-folder: if this node has lost acknowledged writes, they may now be lost permanently. Remove --trust-folder before the next start',
     );
   }
   if (config.unsafeFaults) {

@@ -1,4 +1,5 @@
 import { backoffMs, type Backoff } from '../../core/load/backoff.js';
+import { NOT_INITIALIZED_ADVICE } from '../../core/cluster/init-messages.js';
 import { KvError, PROXY_ADVICE, isConnectionRejected, type ErrorCode } from '../../core/errors.js';
 import {
   DEFAULT_MAX_DRIFT_MS,
@@ -49,6 +50,9 @@ interface RequestListener {
   abortAll(message: string): void;
 }
 
+const REPLACED_ADVICE =
+  'A connection never moves to another cluster. If the cluster was replaced on purpose, connect again once its data is restored';
+
 /** How long `close` waits for pending calls before it cancels them. */
 const CLOSE_GRACE_MS = 5_000;
 
@@ -76,7 +80,7 @@ export class Connection {
    * The connection's request window. `requests/` sets this, because this layer cannot import it.
    */
   requests: RequestListener | undefined;
-  /** Listeners to call when the endpoints turn out to belong to a different cluster. */
+  /** Listeners to call when the connection moves from one `kvctl dev` to the next. */
   readonly onReplaced = new Set<() => void>();
   /** The cluster's size limits. Until a node reports them, these are the largest possible. */
   limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: MAX_VALUE_BYTES };
@@ -235,7 +239,7 @@ export class Connection {
 
   /**
    * Returns the error code to report when no node can be reached. If at least half of the nodes
-   * refuse this client, it is the code of their refusal. Otherwise, it is UNAVAILABLE.
+   * refuse this client or belong to another cluster, it is their code, and otherwise UNAVAILABLE.
    *
    * A refusal is not retryable and ends watches, so a minority must not cause one. That minority
    * may just have a bad certificate or clock while the other nodes restart.
@@ -261,7 +265,10 @@ export class Connection {
     });
     for (const { endpoint, message } of this.discovery.dialer.refused)
       reasons.push(withName(endpoint, message));
-    return [...new Set(reasons)].join('; ');
+    const text = [...new Set(reasons)].join('; ');
+    if (this.unreachableCode() === 'WRONG_CLUSTER') return `${text}. ${REPLACED_ADVICE}`;
+    const hasEmptyNode = this.map.nodes.some(({ isUnidentified }) => isUnidentified);
+    return hasEmptyNode ? `${text}. ${NOT_INITIALIZED_ADVICE}` : text;
   }
 
   /**
@@ -401,8 +408,8 @@ export class Connection {
   }
 
   /**
-   * Discards the state of the old cluster after the endpoints have turned out to belong to a new
-   * one. See "Cluster replacement" in docs/failures.md.
+   * Discards the state of the previous `kvctl dev` after the next one has replaced it.
+   * See "Cluster replacement" in docs/failures.md.
    */
   #onClusterReplaced(welcome: Welcome): void {
     process.emitWarning(
@@ -465,7 +472,10 @@ export function perConnection<T extends object>(
 }
 
 function isRefused({ failure }: NodeState): boolean {
-  return failure !== undefined && isConnectionRejected(failure.code);
+  return (
+    failure !== undefined &&
+    (isConnectionRejected(failure.code) || failure.code === 'WRONG_CLUSTER')
+  );
 }
 
 function closedError(): KvError {

@@ -21,3 +21,11 @@ export function parseHostPort(text: string): HostPort | undefined {
 export function isMachineName(host: string): boolean {
   return !/^(?:\[.*\]|[\d.]+|localhost)$/i.test(host);
 }
+
+/**
+ * Whether `HOST:PORT` is a loopback address as written. Other names do not count, whatever they
+ * resolve to, because Debian maps a machine's own name to 127.0.1.1.
+ */
+export function isLoopbackAddress(address: string): boolean {
+  return /^(?:127(?:\.\d+){3}|\[::1\]|localhost):\d+$/i.test(address);
+}

@@ -112,6 +112,8 @@ export interface Welcome extends ClusterFacts {
   readonly maxDriftMs: number;
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
+  /** Whether this is the node of `kvctl dev`, whose data is disposable. Default: false. */
+  readonly development?: boolean;
 }
 
 /** The configuration that all nodes of a cluster must share. */

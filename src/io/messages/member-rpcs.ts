@@ -41,11 +41,6 @@ export interface MemberReport {
    * another.
    */
   readonly zone?: string | undefined;
-  /**
-   * Whether the node was started without seeds (addresses of other members), and so would start a
-   * new cluster if it lost its data folder.
-   */
-  readonly needsSeeds: boolean;
   /** The number of records in the partitions that the node already serves. */
   readonly held: number;
   /** The number of records copied so far to the partitions that the node is gaining. */
@@ -104,8 +99,6 @@ export interface ChangeProgress {
     readonly reason: string;
     readonly silent: boolean;
   }[];
-  /** The members that should be started with `--seeds`. */
-  readonly withoutSeeds: readonly string[];
 }
 
 /** The membership section of one node's status. Its field names appear in JSON output. */
@@ -119,8 +112,6 @@ export interface MemberChangeReport {
   readonly change: string;
   /** A human-readable reason why the change is waiting for this node. Empty if there is none. */
   readonly obstacle: string;
-  /** See {@link MemberReport.needsSeeds}. */
-  readonly needsSeeds: boolean;
 }
 
 /** The response to an operator's request for a membership change. */

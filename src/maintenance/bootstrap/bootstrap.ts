@@ -3,7 +3,8 @@
 //
 // - Its folder has data: it waits for members to confirm that the folder is not an old copy
 //   (`#awaitPeers`).
-// - Its folder is empty: it finds out whether it is new or has lost its data (`#join`).
+// - Its folder is empty: it finds out whether it is new or has lost its data (`#join`). It creates
+//   no cluster by itself (cluster-init.ts).
 // - It has lost data (state 'refilling'): it copies the data back (`#rebuild`).
 // - It is empty or has lost data, and the membership has changed: it finds the newest member list
 //   (`#rejoin`).
@@ -33,6 +34,8 @@ import { blockingCount } from '../../core/members/member-list.js';
 import { isNameClash } from '../../replica/membership/introduced-peer.js';
 import { untilAborted, Task, Loop, type BlockedReason } from '../loop.js';
 import type { OmitDeps } from '../maintenance-deps.js';
+import type { TrustTokens } from '../node-ports.js';
+import type { ClusterInit } from './cluster-init.js';
 import { describeCopyAhead, describeBlockedRebuild } from './rebuild-messages.js';
 import type { Rebuild } from './rebuild.js';
 
@@ -63,6 +66,8 @@ export interface BootstrapOptions extends OmitDeps<'peerOf' | 'busy'> {
   /** The node's partitions, grouped by the other replicas that they have. */
   readonly replicaGroups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
+  readonly init: Pick<ClusterInit, 'mayJoin' | 'explain'>;
+  readonly trustTokens: TrustTokens;
   /** Starts a rebuild, which copies this node's data back from other members (the sources). */
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'prefetch' | 'copyFrom' | 'finish'>;
   /**
@@ -90,8 +95,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
   readonly #clusterIdentities = new Map<string, string>();
   /** Members that refused this node because another one uses its name, each with its refusal. */
   readonly #nameClashes = new Map<string, NameClash>();
-  /** The missing members that were last logged, to avoid repeating the message. */
-  #lastLoggedMissing = '';
+  /** What the node was last logged as waiting for, to avoid repeating the message. */
+  #lastLoggedWait = '';
   readonly #saver = new MemberStateSaver(this.options);
 
   override start(): void {
@@ -334,7 +339,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * the 2 others.
    */
   async #join(): Promise<void> {
-    const { servingState } = this.options.replica;
+    const { init, replica } = this.options;
+    const { servingState } = replica;
     const groups = this.#witnessGroups;
     const otherIds = listOthers(groups);
     const recorded = new Set<string>();
@@ -344,6 +350,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
       servingState.state === 'waiting'
     ) {
       if (await this.#waitIfBlocked()) continue;
+      if (!init.mayJoin) {
+        servingState.explain(init.explain());
+        this.#logWait(servingState.reason);
+        await this.wake.wait(POLL_MS);
+        continue;
+      }
       // A member that has lost data itself cannot confirm that this node is new.
       const witnesses = new Set(otherIds.filter((id) => hasKeptData(this.#memberStates.get(id))));
       const shortGroups = findGroupsWithTooFew(groups, witnesses, witnessesNeeded);
@@ -365,20 +377,24 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
+  #logWait(reason: string): void {
+    if (reason !== this.#lastLoggedWait)
+      this.options.log.info({ event: 'replica.waiting' }, `not serving yet: ${reason}`);
+    this.#lastLoggedWait = reason;
+  }
+
   #explainMissing(missing: readonly string[]): void {
-    const { log, replica } = this.options;
+    const { replica, trustTokens } = this.options;
     const { servingState } = replica;
     const names = missing.join(', ');
-    if (names !== this.#lastLoggedMissing)
-      log.info({ event: 'replica.waiting' }, `not serving yet: waiting for ${names}`);
-    this.#lastLoggedMissing = names;
+    this.#logWait(`waiting for ${names}`);
     servingState.explain(
       servingState.state === 'refilling'
         ? `${servingState.cause}; ${this.#describeBlockedRebuild(missing)}`
         : `it needs ${names} to determine whether its empty data folder is new or has lost data. ` +
             `If the cluster is new, start ${names}, or check their addresses; on Kubernetes, see "Fix a stuck rollout" in the production guide. ` +
             'If this node has had data, first check that its volume is mounted, and restart it. ' +
-            'Only if no member has any data, restart it once with --trust-folder, which creates a new, empty cluster',
+            `Only if it has never had data and ${names} will never start, restart it once with --trust-folder ${trustTokens.issue()}`,
     );
   }
 
@@ -390,7 +406,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const lostData = missing.filter((id) => this.#memberStates.get(id) === 'refilling');
     const isLossRecorded = false;
     return source === undefined
-      ? describeBlockedRebuild(this.options.replica.nodeId, missing, lostData, isLossRecorded)
+      ? describeBlockedRebuild(this.options, missing, lostData, isLossRecorded)
       : describeCopyAhead(source, missing, lostData);
   }
 

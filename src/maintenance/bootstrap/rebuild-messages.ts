@@ -4,6 +4,9 @@
 // The last resort that they suggest is `--trust-folder`, which makes a node treat its data folder
 // as complete, even if it is empty or outdated.
 
+import type { PickDeps } from '../maintenance-deps.js';
+import type { TrustTokens } from '../node-ports.js';
+
 const REMOUNT_ADVICE =
   'If their folders still exist, such as on volumes that were not mounted, restart them with those folders';
 
@@ -17,7 +20,7 @@ const REMOUNT_ADVICE =
  *   `--trust-folder`.
  */
 export function describeBlockedRebuild(
-  nodeId: string,
+  { replica: { nodeId }, trustTokens }: PickDeps<'replica'> & { readonly trustTokens: TrustTokens },
   missing: readonly string[],
   lostData: readonly string[],
   isLossRecorded: boolean,
@@ -26,7 +29,8 @@ export function describeBlockedRebuild(
   // All nodes that wait for each other must recommend the same node. If two were started with
   // --trust-folder, their empty folders would outvote one that has data.
   const [nodeToTrust] = [nodeId, ...lostData].sort();
-  const trustAdvice = `restart ${nodeToTrust} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
+  const token = nodeToTrust === nodeId ? trustTokens.issue() : 'and the token in its own status';
+  const trustAdvice = `restart ${nodeToTrust} once with --trust-folder ${token}, and no other node`;
   const needs = `to be rebuilt it needs ${describeMissing(missing, lostData)}`;
   if (unreachable.length > 0) {
     const mountAdvice = `If the folder of ${[nodeId, ...lostData].sort().join(' or ')} still exists, such as on a volume that was not mounted, restart that node with it first`;

@@ -80,6 +80,5 @@ export function buildChangeProgress(layout: Layout, reports: Reports): ChangePro
     copied,
     total: Math.max(copied, Math.round(recordsPerPartition * gainedPartitions)),
     waits: findPendingNodes(layout, reports),
-    withoutSeeds: layout.voters.filter((id) => reports.get(id)?.needsSeeds),
   };
 }

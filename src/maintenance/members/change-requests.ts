@@ -186,7 +186,7 @@ export class ChangeRequests {
   }
 
   status(): MemberChangeReport {
-    const { replica, needsSeeds } = this.reconfiguration.ports;
+    const { replica } = this.reconfiguration.ports;
     const { layout, states, hasAllPartitions } = replica.memberList;
     const { version, members } = layout.list;
     return {
@@ -196,8 +196,6 @@ export class ChangeRequests {
       change: describeChange(layout.list),
       obstacle:
         layout.isChanging || !hasAllPartitions ? this.reconfiguration.report().waitReason : '',
-      // Only after a membership change: version 1 is the initial member list.
-      needsSeeds: needsSeeds && version > 1 && members.length > 1,
     };
   }
 

@@ -6,6 +6,7 @@ import type { Peer } from '../../io/messages/peer.js';
 import { StoreError } from '../../io/ports/store.js';
 import type { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
 import type { OmitDeps } from '../maintenance-deps.js';
+import type { TrustTokens } from '../node-ports.js';
 
 /** Controls a restarted node's wait for the other members (bootstrap/bootstrap.ts). */
 interface Startup {
@@ -35,11 +36,7 @@ export interface MemberPorts extends OmitDeps<'placement' | 'timing' | 'peerOf' 
   /** Connects to a node that is not a member, for the duration of `use`. Rejects with a KvError. */
   readonly withNonMember: <T>(node: Member, use: (peer: Peer) => Promise<T>) => Promise<T>;
   readonly startup: Startup;
-  /**
-   * Whether this node should be started with `--seeds`: its flags name no node that it could
-   * contact after losing its data folder.
-   */
-  readonly needsSeeds: boolean;
+  readonly trustTokens: TrustTokens;
   /** The address and zone in this node's identity file (its key and certificate), if it has one. */
   readonly certifiedMember?: Member | undefined;
 }

@@ -115,7 +115,7 @@ export class PartitionTransfer {
       const needsOperator = isLacking && lostData.length > 0 && !layout.isChanging;
       const isLossRecorded = true;
       return needsOperator
-        ? { blocked: describeBlockedRebuild(nodeId, unavailable, lostData, isLossRecorded) }
+        ? { blocked: describeBlockedRebuild(this.ports, unavailable, lostData, isLossRecorded) }
         : problem;
     }
 

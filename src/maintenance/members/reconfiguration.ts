@@ -251,7 +251,7 @@ export class Reconfiguration implements BackgroundComponent {
 
   /** Returns this node's progress report. */
   report(): MemberReport {
-    const { replica, isQuarantined, busy, needsSeeds, certifiedMember } = this.ports;
+    const { replica, isQuarantined, busy, certifiedMember } = this.ports;
     const { memberList, trees } = replica;
     // Count the records of the partitions that this node serves, and of those that it is still
     // copying, before or after the switch.
@@ -269,7 +269,6 @@ export class Reconfiguration implements BackgroundComponent {
       isBusy: busy(),
       ...(memberList.isLost && { isLost: true }),
       zone: certifiedMember?.zone,
-      needsSeeds,
       held: servedRecords,
       copied,
     };

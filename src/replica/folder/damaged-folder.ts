@@ -31,14 +31,12 @@ import { ReopeningStore } from '../store/reopening-store.js';
 export interface DamageOptions extends LossOptions {
   /** Whether other nodes have copies of everything that this node stores. */
   readonly hasCopies: boolean;
+  /** Returns the value that `--trust-folder` must have for this folder. */
+  readonly issueTrustToken: () => string;
   readonly log: Log;
 }
 
 const ENTRIES_PER_READ = 16;
-
-const NO_COPIES_ADVICE =
-  'No other node has a copy of its data. Restore a copy of the folder, if there is one. ' +
-  'If not, start the node once with --trust-folder: it keeps all that can still be read, and the rest is lost.';
 
 /**
  * Opens the folder like {@link openDataFolder}, even if its store is damaged.
@@ -75,8 +73,10 @@ export async function openOrReplaceFolder(
     const reason = describeDamage(failure);
     if (reason === undefined) throw failure;
     if (needsOperator) {
-      const details = { node: nodeId, cause: error, advice: NO_COPIES_ADVICE };
-      throw new KvError('STORE_FAILED', failure.message, details);
+      const advice =
+        'No other node has a copy of its data. Restore a copy of the folder, if there is one. ' +
+        `If not, start the node once with --trust-folder ${options.issueTrustToken()}: it keeps all that can still be read, and the rest is lost.`;
+      throw new KvError('STORE_FAILED', failure.message, { node: nodeId, cause: error, advice });
     }
     if (trustFolder) {
       log.warn(

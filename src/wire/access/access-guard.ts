@@ -8,7 +8,7 @@
 
 import { ACCESS_KEY } from '../../core/access/access-record.js';
 import type { Caller } from '../../core/access/caller.js';
-import { ADMIN_GRANT, type Grant } from '../../core/access/grant.js';
+import { ADMIN_GRANT, BUILT_IN_ROLES, Grant } from '../../core/access/grant.js';
 import type { Revocations } from '../../core/access/revocations.js';
 import type { Role, Roles } from '../../core/access/roles.js';
 import { NO_BYTES } from '../../core/bytes.js';
@@ -28,12 +28,15 @@ export interface AccessControl {
   readonly roles: () => Roles | undefined;
   readonly revocations: Revocations;
   readonly audit: AuditLog;
+  /** Returns why the node has no roles if the cluster is not initialized, and otherwise ''. */
+  whyNotServing?(): string;
   /** Called for each call that a role's rate limit rejects. */
   onRateLimited?(role: string): void;
 }
 
 /** The role of plaintext connections, if the node accepts them: all methods and all user keys. */
 const PLAINTEXT_ROLE: Role = { grant: ADMIN_GRANT, rate: undefined };
+const NO_GRANT = new Grant({ read: [], write: [] });
 
 /**
  * Checks each call of one connection against the rules that are current at that time. Every check
@@ -67,10 +70,10 @@ export class AccessGuard {
       if (principal === undefined || principal.role === 'node') return undefined;
       return this.#forbid(call, `may not call ${call}, which is for nodes`);
     }
-    const role = this.#currentRole();
+    const role = this.#currentRole() ?? (permission === 'init' ? this.#initialRole() : undefined);
     if (role === undefined) return this.#missingRoleError(call);
     if (!role.grant.isAdmin) return this.#forbid(call, `may not call ${call}, which needs admin`);
-    if (permission === 'audited') this.recordAction(call, `called ${call}`);
+    if (permission !== 'admin') this.recordAction(call, `called ${call}`);
     return undefined;
   }
 
@@ -165,14 +168,22 @@ export class AccessGuard {
     return this.#cachedRole;
   }
 
+  /** The caller's role before the node has read the roles. Only built-in roles grant anything. */
+  #initialRole(): Role | undefined {
+    if (this.#cachedRoles !== undefined || this.#revocationReason !== undefined) return undefined;
+    const grant = BUILT_IN_ROLES.get(this.caller.principal?.role ?? '') ?? NO_GRANT;
+    return { grant, rate: undefined };
+  }
+
   #missingRoleError(call: string): KvError {
     const revocation = this.#revocationReason;
     if (revocation !== undefined) return this.#deny('UNAUTHENTICATED', call, revocation);
     if (this.#cachedRoles === undefined) {
-      return new KvError(
-        'UNAVAILABLE',
-        'the node has not read the access record from a quorum yet',
-      );
+      const reason = this.access?.whyNotServing?.();
+      const message = reason
+        ? `the node is not serving yet: ${reason}`
+        : 'the node has not read the access record from a quorum yet';
+      return new KvError('UNAVAILABLE', message);
     }
     // The role may have been defined a moment ago, so the client should try again.
     const role = this.caller.principal?.role;

@@ -18,6 +18,8 @@ export type MethodPermission =
   | 'admin'
   /** Like `admin`, and each call is also written to the audit log. */
   | 'audited'
+  /** Like `audited`, but without an access record yet, the role in the certificate decides. */
+  | 'init'
   /** The `node` role, which only the cluster's own nodes have. */
   | 'node';
 
@@ -46,6 +48,7 @@ export const CLUSTER_PERMISSIONS: ServicePermissions<typeof CLUSTER_SERVICE> = {
   verify: 'audited',
   checkDisk: 'audited',
   repair: 'audited',
+  init: 'init',
   finalize: 'audited',
   changeMembers: 'audited',
   followChange: 'admin',

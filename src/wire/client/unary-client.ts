@@ -195,6 +195,10 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
       stream(repair, { acceptLoss: true }, ({ givenUp }: RepairEvent) => {
         if (givenUp) onGivenUp(givenUp);
       }),
+    /** Creates the cluster, and resolves when this node serves. */
+    async initialize(): Promise<void> {
+      await call(caller, CLUSTER_SERVICE.init, {}, 'unknown');
+    },
     /**
      * Finalizes an upgrade. `dead` lists members that are gone for good and are not waited for.
      * Resolves with the features that this call has finalized.

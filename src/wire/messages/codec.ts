@@ -140,6 +140,7 @@ export function welcomeFromWire(welcome: v1.Welcome.$Properties): Welcome {
     maxKeyBytes: welcome.maxKeyBytes ?? 0,
     maxValueBytes: welcome.maxValueBytes ?? 0,
     knows: welcome.knows ?? [],
+    ...(welcome.development && { development: true }),
     ...(welcome.needs?.length ? { needs: welcome.needs } : {}),
     ...clusterIdentityFromWire(welcome.clusterIdentity ?? NO_BYTES),
   };

@@ -67,7 +67,6 @@ const kind = v.literal('reply');
  * - `places`: for each partition, whether the node holds it, is copying it, or is not a replica.
  * - `obstacle`: why the next list must wait for this node, or empty.
  * - `isBusy`: whether the node is serving client requests.
- * - `needsSeeds`: whether the node was started without the addresses of other members.
  * - `held`, `copied`: the records in the partitions that it serves, and in those that it is
  *   gaining.
  */
@@ -77,7 +76,6 @@ const report = v.object({
   isQuarantined: v.boolean(),
   isBusy: v.boolean(),
   zone: v.optional(text),
-  needsSeeds: v.boolean(),
   held: count,
   copied: count,
 });
@@ -95,6 +93,8 @@ type WireListRequest = Omit<ListRequest, 'joinAddress'> & {
 type WireReport = Omit<MemberReport, 'partitionStates' | 'waitReason'> & {
   readonly places: MemberReport['partitionStates'];
   readonly obstacle: MemberReport['waitReason'];
+  /** Unused, but release 0.11.0 rejects a report without it. */
+  readonly needsSeeds?: boolean;
 };
 type WireListResponse = Omit<ListResponse, 'report'> & { readonly report: WireReport };
 
@@ -140,10 +140,11 @@ export const MEMBER_CODECS = {
 } as const;
 
 function reportToWire({ partitionStates, waitReason, ...rest }: MemberReport): WireReport {
-  return { places: partitionStates, obstacle: waitReason, ...rest };
+  return { places: partitionStates, obstacle: waitReason, needsSeeds: false, ...rest };
 }
 
-function reportFromWire({ places, obstacle, ...rest }: WireReport): MemberReport {
+function reportFromWire(fields: WireReport): MemberReport {
+  const { places, obstacle, needsSeeds: _, ...rest } = fields;
   return { ...rest, partitionStates: places, waitReason: obstacle };
 }
 

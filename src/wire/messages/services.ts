@@ -74,6 +74,7 @@ export const CLUSTER_SERVICE = {
   verify: defineServerStream('Cluster/Verify', v1.VerifyRequest, v1.VerifyEvent),
   checkDisk: defineServerStream('Cluster/CheckDisk', v1.CheckDiskRequest, v1.DiskCheck),
   repair: defineServerStream('Cluster/Repair', v1.RepairRequest, v1.RepairEvent),
+  init: defineUnary('Cluster/Init', v1.InitRequest, v1.InitResponse),
   finalize: defineUnary('Cluster/Finalize', v1.FinalizeRequest, v1.FinalizeResponse),
   changeMembers: defineUnary(
     'Cluster/ChangeMembers',

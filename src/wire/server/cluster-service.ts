@@ -81,6 +81,8 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   /** Reads a key from each of its replicas. */
   readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly ReplicaCopy[]>;
   readonly repairs: NodeRepairs;
+  /** Creates the cluster, and resolves when this node serves. */
+  readonly initialize: (deadlineMs: number) => Promise<void>;
   /** Finalizes an upgrade. Resolves with the features that this call has finalized. */
   readonly finalize: (dead: readonly string[], deadlineMs: number) => Promise<string[]>;
 }
@@ -151,6 +153,10 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
         () => ' The key has an intent of a transaction.',
       );
       return { ...report, why: report.why + intentText, replicas: replicasToWire(report) };
+    },
+    async init(_, context) {
+      await options.initialize(context.deadlineMs);
+      return {};
     },
     // `dead` lists the members that are gone for good, and are not waited for.
     finalize: async ({ dead }, context) => ({

@@ -31,6 +31,8 @@ import { adviceIn, read, shell, untilPrinted, write } from './operator.js';
 
 const DATA = Object.fromEntries(Array.from({ length: 30 }, (_, i) => [`key/${i}`, `value ${i}`]));
 
+const TOKEN = /once with --trust-folder (t[\da-f]{12})/;
+
 async function startWithData(size: number): Promise<InProcessCluster> {
   const cluster = await InProcessCluster.start(size, { flags: { 'grace-ms': 0 } });
   await write(cluster, DATA);
@@ -171,7 +173,8 @@ test('a damaged store is offered for deletion only after its node has all keys a
   // Delete whatever is offered now. If that were a needed store, the read below would miss keys.
   deleteOffered(text);
   const trusted = adviceIn(text, /restart (\w+) once with --trust-folder/);
-  await cluster.node(trusted).start({ 'trust-folder': true });
+  const token = adviceIn(await untilPrinted(cluster, 'kvctl cluster status', TOKEN), TOKEN);
+  await cluster.node(trusted).start({ 'trust-folder': token });
   await cluster.ready();
   expect(await read(cluster)).toEqual(DATA);
 
@@ -207,10 +210,15 @@ describe.each([
   test('keeps its keys if it is alone and is started with --trust-folder, as its error advises', async () => {
     await using cluster = await startWithData(1);
     await damage(cluster);
-    await expect(cluster.node().start()).rejects.toMatchObject({
-      advice: expect.stringContaining('once with --trust-folder'),
-    });
-    await cluster.node().start({ 'trust-folder': true });
+    const adviceOnStart = (flags = {}) =>
+      cluster
+        .node()
+        .start(flags)
+        .then(String, ({ advice }: KvError) => advice);
+    const token = adviceIn(await adviceOnStart(), TOKEN);
+    // The token outlasts the restarts by a supervisor, and no other one works.
+    expect(await adviceOnStart({ 'trust-folder': 't000000000000' })).toContain(token);
+    await cluster.node().start({ 'trust-folder': token });
     await cluster.ready();
     expect(await read(cluster)).toEqual(DATA);
   });
@@ -229,11 +237,25 @@ test('a node whose volume is not mounted is told to mount it before using --trus
 
   const hasVolumeStep = /not mounted, restart that node with it first.*--trust-folder/.test(text);
   // Do as the message says. Trusting the empty folder would lose the last write.
-  await n2.start(
-    hasVolumeStep ? {} : { data: folderOf(cluster, 'mount-point'), 'trust-folder': true },
-  );
+  const trusting = {
+    data: folderOf(cluster, 'mount-point'),
+    'trust-folder': adviceIn(text, TOKEN),
+  };
+  await n2.start(hasVolumeStep ? {} : trusting);
   await untilReady([n1, n2]);
   expect(await read(cluster)).toEqual({ ...DATA, 'only on n2 and n3': 'value' });
+});
+
+test('a token that was not needed after all no longer works once the node serves', async () => {
+  await using cluster = await startWithData(3);
+  await cluster.node('n3').stop();
+  const data = folderOf(cluster, 'new-disk');
+  await cluster.node('n2').start({ data });
+  const token = adviceIn(await untilPrinted(cluster, 'kvctl cluster status', /never come/), TOKEN);
+  await cluster.node('n3').start();
+  await cluster.ready();
+  await cluster.node('n2').start({ data, 'trust-folder': token });
+  expect(await cluster.node('n2').status()).toMatchObject({ conditions: { trustFolder: false } });
 });
 
 test('the file that verify names after a disk error can be deleted, and the node keeps its keys', async () => {

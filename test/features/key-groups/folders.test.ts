@@ -38,6 +38,7 @@ function open(keyGroups: boolean, options: Partial<DamageOptions> = {}) {
     log: silentLog,
     identity: { clusterId, clusterName: 'test', nodeId: 'n1' },
     trustFolder: false,
+    issueTrustToken: () => 'TOKEN',
     isAlone: true,
     hasCopies: false,
     ...options,

@@ -8,7 +8,11 @@ import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { startNode } from '../../../src/node/embedded.js';
 import { findIgnoredSettings } from '../../../src/node/ignored-settings.js';
-import { findClusterSettings, saveClusterSettings } from '../../../src/node/cluster-settings.js';
+import {
+  findClusterSettings,
+  initializesItself,
+  saveClusterSettings,
+} from '../../../src/node/cluster-settings.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -39,24 +43,14 @@ test('a certificate for a new node does not change the initial member list', asy
   });
 });
 
-test('an empty node that is alone in its list waits for its seeds, unless it is trusted', async () => {
-  const [own, seed] = await freePorts(2);
-  const flags = configOf({
-    node: 'n1',
-    members: `n1=127.0.0.1:${own}`,
-    seeds: `127.0.0.1:${seed}`,
-  });
-  // No seed is running, so the node would wait forever. Throwing from its warning ends the wait.
-  const log = {
-    ...silentLog,
-    warn(_: object, message: string) {
-      throw new Error(message);
-    },
-  };
-  await expect(findClusterSettings(flags, log)).rejects.toThrow('--trust-folder');
-  expect(await findClusterSettings({ ...flags, trustFolder: true }, log)).toMatchObject({
-    members: flags.members,
-  });
+test.each([
+  [true, { members: 'n1=127.0.0.1:1,n2=localhost:2,n3=[::1]:3' }],
+  [true, { members: 'n1=127.0.0.1:1', seeds: '127.0.0.2:2' }],
+  [false, { members: 'n1=127.0.0.1:1,n2=10.0.0.2:2' }],
+  [false, { members: 'n1=127.0.0.1:1', seeds: 'db2:2' }],
+  [false, { members: 'n1=127.0.0.1.example.com:1' }],
+])('that a node without TLS initializes itself is %s for %o', (expected, flags) => {
+  expect(initializesItself(configOf({ node: 'n1', ...flags }))).toBe(expected);
 });
 
 test('a member list that cannot form cells stops only a node that relies on it', async () => {

@@ -308,7 +308,6 @@ describe('while n4 replaces n3', () => {
     waitReason: '',
     isQuarantined: false,
     isBusy: false,
-    needsSeeds: false,
     held: 10,
     copied: 0,
   };
@@ -348,14 +347,11 @@ describe('while n4 replaces n3', () => {
       held: 0,
       copied,
     };
-    const reports = new Map(
-      Object.entries({ n1: READY, n2: { ...READY, needsSeeds: true }, n4: joining }),
-    );
+    const reports = new Map(Object.entries({ n1: READY, n2: READY, n4: joining }));
     expect(buildChangeProgress(new Layout(list), reports)).toMatchObject({
       step,
       copied,
       total,
-      withoutSeeds: ['n2'],
     });
   });
 });

@@ -70,7 +70,6 @@ describe('a request for a change', () => {
         partitionsArriving: 0,
         change: '',
         obstacle: '',
-        needsSeeds: false,
       });
       expect(await members.request(removing('n3'), sim.deadlineOn('n1'))).not.toHaveProperty(
         'planned',

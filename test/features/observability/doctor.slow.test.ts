@@ -54,7 +54,6 @@ test.each(['deleted', 'moved', 'replaced', 'cleared of its .log file'])(
 test('doctor names dangerous flags, limits that differ, and a certificate of another CA', async () => {
   await using cluster = await InProcessCluster.start(3, { tls: true });
   await cluster.node('n2').start({
-    'trust-folder': true,
     'unsafe-faults': true,
     'max-value-bytes': 9999,
   });
@@ -62,12 +61,7 @@ test('doctor names dangerous flags, limits that differ, and a certificate of ano
   await cluster.node('n3').start({ identity: cluster.fileOf('foreign') });
 
   const found = await troubles(cluster);
-  for (const trouble of [
-    'trusts-folder n2',
-    'unsafe-faults n2',
-    'settings-differ n2',
-    'identity-refused n3',
-  ])
+  for (const trouble of ['unsafe-faults n2', 'settings-differ n2', 'identity-refused n3'])
     expect(found).toContain(trouble);
   expect(found).not.toContain('wrong-address n3');
 

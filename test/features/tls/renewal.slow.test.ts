@@ -57,6 +57,7 @@ test('a node is certified for a new address, and keeps its zone', async () => {
   expect(read('n1').certificate.checkIP('127.0.0.1')).toBeDefined();
   await CaFolder.open(prod).renew('all');
   const node = await start('n1');
+  await succeeds('cluster init --identity prod/admin.pem');
   await untilState([{ id: 'n1', status: () => node.status() }], 'serving');
 });
 

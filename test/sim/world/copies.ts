@@ -134,6 +134,7 @@ export class Copies {
       ...original.parts,
       host,
       identity,
+      getsInit: false,
       disk,
       clock: this.world.clockOf(host),
       random: createStream(this.world.shape.seed, `copy ${this.#made}`),

@@ -1,5 +1,7 @@
 import type { Coordinator } from '../../../src/coordinator/request.js';
 import type { ByteLimits } from '../../../src/core/byte-budget.js';
+import { KvError } from '../../../src/core/errors.js';
+import { sleep } from '../../../src/io/ports/timers.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import {
@@ -27,6 +29,8 @@ import { NO_FAULTS } from '../../../src/wire/links/link-faults.js';
 
 /** The pause before another attempt to start a node that failed to start. */
 const START_AGAIN_MS = 500;
+const INIT_TIMEOUT_MS = 10_000;
+const INIT_AGAIN_MS = 10;
 /** Only about 300 entries, so that watches which fall behind are reset. */
 const CHANGE_BUFFER_BYTES = 16 * 1024;
 
@@ -40,6 +44,8 @@ export interface MachineParts {
   readonly host: number;
   readonly identity: NodeSettings;
   readonly hasAccess?: boolean;
+  /** Whether an operator runs `kvctl cluster init` against this node, until it has worked once. */
+  readonly getsInit?: boolean;
   readonly hostOf: HostOf;
   /** Default: those of a small node. */
   readonly channelLimits?: ByteLimits | undefined;
@@ -76,6 +82,7 @@ export class SimNode {
   /** The error of the last start that failed. */
   startFailure: unknown;
   #starts = 0;
+  #isInitialized = false;
   /** Whether the node should run. If so, it is started again after a failed start or a stop. */
   #shouldRun = false;
 
@@ -125,7 +132,22 @@ export class SimNode {
       });
       return;
     }
-    if (process.alive) this.#serve(process, node, links);
+    if (!process.alive) return;
+    this.#serve(process, node, links);
+    if (this.parts.getsInit === true) await this.#initialize(process, node);
+  }
+
+  async #initialize({ clock, timers }: SimProcess, node: Node): Promise<void> {
+    while (!this.#isInitialized) {
+      try {
+        await node.init.initialize(clock.monotonicMs() + INIT_TIMEOUT_MS);
+        this.#isInitialized = true;
+      } catch (error) {
+        if (!(error instanceof KvError)) throw error;
+        if (error.code === 'REFUSED') this.#isInitialized = true;
+        else await sleep(timers, INIT_AGAIN_MS);
+      }
+    }
   }
 
   /** Kills the process. With `powerLoss`, unsynced writes and outgoing messages are lost too. */
@@ -213,6 +235,7 @@ export class SimNode {
       log: logOf(process),
       observer: defect?.observer?.(process) ?? NO_OBSERVER,
       onList: () => {},
+      trustTokens: { issue: () => 'TOKEN', discard() {} },
       revocations: this.parts.hasAccess === true ? new Revocations() : undefined,
       opener: defect?.store?.(opener, process) ?? opener,
       ...links.ports,

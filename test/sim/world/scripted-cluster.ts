@@ -1,4 +1,5 @@
 import { hashKey } from '../../../src/core/cluster/key-groups.js';
+import type { KvError } from '../../../src/core/errors.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
@@ -28,6 +29,8 @@ export class ScriptedCluster {
   readonly ids: readonly string[];
   /** Wraps the peer from one node to another, for nodes that are started later. */
   via = (_from: string, peer: Peer): Peer => peer;
+  /** Whether nodes that are started later need no `initialize`, as on loopback addresses. */
+  initializesItself = true;
   readonly #network: Network;
   readonly #machines: readonly SimNode[];
   /** For the key `FROM TO`, the cluster that node FROM reaches by mistake when it dials node TO. */
@@ -126,7 +129,7 @@ export class ScriptedCluster {
   /** Rejects with the node's error if it does not start. */
   async start(id: string, trustFolder = false, knows = KNOWN_FEATURES): Promise<void> {
     const machine = this.#machine(id);
-    machine.seeded = { trustFolder };
+    machine.seeded = { trustFolder, initializesItself: this.initializesItself };
     machine.knows = knows;
     machine.start();
     await this.until(() => machine.node !== undefined || machine.process === undefined, 1_000);
@@ -135,6 +138,18 @@ export class ScriptedCluster {
       machine.crash(false);
       throw machine.startFailure;
     }
+  }
+
+  /** Runs `kvctl cluster init` against this node. Returns `created`, or the error with its code. */
+  initialize(id: string): Promise<string> {
+    return this.#network.kernel.run(() =>
+      this.node(id)
+        .init.initialize(this.deadlineMs)
+        .then(
+          () => 'created',
+          ({ code, message }: KvError) => `${code}: ${message}`,
+        ),
+    );
   }
 
   /**

@@ -535,6 +535,7 @@ export class World {
       hostOf: (at) => this.strangers.wrongHostOf(id, at) ?? this.hostOf(at),
       channelLimits: this.#channelLimits,
       hasAccess: this.shape.hasAccess,
+      getsInit: host === 0,
       defect: this.defect,
       onStamp: (version) => {
         const clock = this.clockOf(host);

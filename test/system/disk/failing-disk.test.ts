@@ -290,8 +290,11 @@ test('if all replicas have lost their manifests at once, a node that is started 
   }
   for (const each of cluster.nodes) each.launch();
   await untilState(cluster.nodes, 'refilling');
+  const findFlag = async () => /--trust-folder t\w+/.exec((await node.status()).reason)?.[0];
+  await expect.poll(findFlag, { timeout: 60_000 }).toBeDefined();
+  const flag = await findFlag();
   await node.stop();
-  node.launch(`${node.script} --trust-folder`);
+  node.launch(`${node.script} ${flag}`);
   await untilReady([node]);
   expect(await kv.count('key/', { consistency: 'ONE' })).toBe(500);
 });

@@ -6,6 +6,7 @@ import type { Program } from './program.js';
 
 export const PORT = 7101;
 const METRICS_PORT = 9101;
+const READY_URL = `http://localhost:${METRICS_PORT}/health/ready`;
 const IDS = ['n1', 'n2', 'n3'];
 const MEMBERS = IDS.map((id, index) => `${id}=${id}:${PORT}/z${index + 1}`).join(',');
 
@@ -49,13 +50,24 @@ export class HostedNode {
     return this.host.listensOn(PORT);
   }
 
+  /** Waits until the node is ready. If its cluster is new, initializes it, as an operator would. */
   async ready(withinMs?: number): Promise<void> {
     try {
       await this.program?.says('node.listening', withinMs);
-      await this.host.untilHttpOk(`http://localhost:${METRICS_PORT}/health/ready`, withinMs);
+      await this.#initializeIfAwaited(withinMs);
+      await this.host.untilHttpOk(READY_URL, withinMs);
     } catch (cause) {
       throw new Error(`${this.id} is not ready:\n${this.program?.output.slice(-3_000)}`, { cause });
     }
+  }
+
+  async #initializeIfAwaited(withinMs = 45_000): Promise<void> {
+    if (!(await this.host.sh(`curl --silent ${READY_URL}`)).includes('cluster init')) return;
+    const flags = ['--endpoints', this.endpoint, '--wait', `${withinMs}ms`];
+    // It is refused if the node has only lost its disk. Any other failure leaves the node unready.
+    await this.host.start([process.execPath, KVCTL, 'cluster', 'init', ...flags], {
+      QUORATE_IDENTITY: this.env['QUORATE_IDENTITY'] ?? '',
+    }).ended;
   }
 
   /**

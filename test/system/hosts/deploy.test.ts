@@ -27,9 +27,10 @@ import type { Program } from './program.js';
 const IMAGE = readImage();
 const DEPLOY_README = shipped('README.md');
 
-/** Returns the words that follow `before` on its line of the deployment README. */
-function wordsAfter(before: string): string[] {
-  return (DEPLOY_README.split(before)[1]?.split('\n')[0] ?? '').trim().split(' ');
+/** Returns the words of the deployment README's first `kvctl COMMAND` that follows `before`. */
+function commandAfter(before: string, command: string): string[] {
+  const [, words = ''] = new RegExp(`${before} (kvctl ${command}.*)`).exec(DEPLOY_README) ?? [];
+  return words.split(' ');
 }
 
 function succeeds(container: Container, command: readonly string[]): () => Promise<boolean> {
@@ -59,10 +60,15 @@ test('the nodes of compose.yml become healthy, and serve through their mapped po
     );
   }
   expect(containers).toHaveLength(3);
+  await containers[0]?.start(commandAfter('exec n1', 'cluster init')).result();
   for (const each of containers)
     await eventually('the container is healthy', succeeds(each, IMAGE.healthCheck));
   // Run the doctor command that the README shows.
-  const doctor = containers[0]?.start([...wordsAfter(' exec n1 '), '-o', 'json']) as Program;
+  const doctor = containers[0]?.start([
+    ...commandAfter('exec n1', 'doctor'),
+    '-o',
+    'json',
+  ]) as Program;
   expect(await troublesIn(doctor)).toEqual([]);
 
   // A host outside the Compose network cannot resolve the names of the services.
@@ -130,8 +136,13 @@ test('the pods of kubernetes.yml run on IPv6 alone, survive new addresses, and s
   };
   const serve = [...IMAGE.entrypoint, ...IMAGE.arguments];
   const running = pods.map((pod) => pod.start(serve));
+  await pods[0]?.start(commandAfter('exec quorate-0 --', 'cluster init')).result();
   for (const [index, pod] of pods.entries()) await untilProbesPass(pod, running[index] as Program);
-  const doctor = pods[0]?.start([...wordsAfter(' exec sts/quorate -- '), '-o', 'json']) as Program;
+  const doctor = pods[0]?.start([
+    ...commandAfter('exec sts/quorate --', 'doctor'),
+    '-o',
+    'json',
+  ]) as Program;
   expect(await troublesIn(doctor)).toEqual([]);
   expect(doctor.stderr + running[0]?.output).not.toContain('other users');
 

@@ -1,6 +1,7 @@
 // Usage: node dist/test/system/hosts/rates.js KEYS VALUE_BYTES ROUND_TRIP_MS...
 //
 // Prints the keys per second of each kind of bulk transfer, at each round-trip time.
+import { trustTokenOf } from '../../support/trust-folder.js';
 import { randomBytes } from 'node:crypto';
 import { cpSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -64,7 +65,7 @@ async function printRatesAt(roundTripMs: number): Promise<void> {
   await n3.stop('SIGTERM');
   rmSync(n3.folder, { recursive: true });
   cpSync(inFolder('before'), n3.folder, { recursive: true });
-  n3.env['QUORATE_TRUST_FOLDER'] = 'true';
+  n3.env['QUORATE_TRUST_FOLDER'] = trustTokenOf(n3.folder);
   const repaired = 'quorate_repaired_records_total';
   const before = await sum(repaired, n1, n2);
   await afterStart('anti-entropy', async () => (await sum(repaired, n1, n2, n3)) - before >= keys);

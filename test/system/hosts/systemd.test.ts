@@ -64,6 +64,7 @@ test('systemd runs a cluster in the sandbox, restarts a node, and gives up on wr
   await n1.sh(fromPages(/^kvctl cert init .*/m).replaceAll('10.0.0.', 'n'));
   for (const server of servers)
     await installNode(server, await n1.sh(`cat prod/${server.host.name}.pem`));
+  await n1.sh(fromPages(/^kvctl cluster init .*/m));
   for (const { host } of servers) await host.untilHttpOk(READY);
   expect(await n1.sh(fromPages(/^kvctl cluster status .*/m))).toContain('has key groups');
   // Seccomp mode 2 means that the filter of system calls is active.

@@ -55,7 +55,9 @@ async function expectDataOutlivesContainers(
     for (const each of some) await untilReady(each);
   };
 
-  await start(...containers);
+  for (const each of containers) await each.create();
+  await kvctl(victim, 'cluster init --wait 2m');
+  for (const each of containers) await untilReady(each);
   await kvctl(victim, 'put before 1 --consistency ALL');
   expect(await victim.remove('kill')).toBe(KILLED_EXIT_CODE);
   await kvctl(survivor, 'put during 2');

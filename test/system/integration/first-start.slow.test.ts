@@ -73,6 +73,7 @@ test.each(['with', 'without'])(
     await untilLogged(first, 'peer.dead');
     await untilLogged(startNode(`${flags} --data ID`), 'peer.connected');
     const last = startNode(`${flags} --data ID`);
+    if (tls === 'with') await kvctlInFolder('cluster init --identity prod/admin.pem');
     for (const node of started) await untilLogged(node, 'replica.serving');
     await eventually('the cluster is finalized', () =>
       started.some(({ log }) => log.includes('cluster.finalized')),

@@ -11,7 +11,6 @@ import { expect, onTestFinished, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
 import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { runNode, type RunningNode } from '../../../src/node/run-node.js';
-import { eventually } from '../../support/eventually.js';
 import { TestCa } from '../../support/identities.js';
 import { kvctlOk } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
@@ -381,6 +380,11 @@ test.each([
   },
 );
 
+test('a rendered chart, which Argo CD applies at each sync, never initializes a cluster', () => {
+  for (const values of ['init=true', REMOTE_JOBS])
+    expect(template(values)).not.toContain('cluster init');
+});
+
 test.each([
   // The seeds are the first three pods, and the three that follow the initial members, even before
   // those exist. With cert-manager, only existing pods are listed.
@@ -498,12 +502,7 @@ test('nodes with the cert-manager settings form a cluster, and a fourth can join
     );
   }
   const inPod = (...args: string[]) => kvctlOk(args, { env: environmentOf('quorate-0') });
-  await eventually('the cluster serves', () =>
-    inPod('cluster', 'status').then(
-      () => true,
-      () => false,
-    ),
-  );
+  await inPod('cluster', 'init');
   await inPod('cluster', 'add', `quorate-3=${addresses[3]}/a`);
   const stdout = await inPod('cluster', 'status', '-o', 'json');
   expect(JSON.parse(stdout)).toMatchObject(

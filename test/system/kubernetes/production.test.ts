@@ -297,7 +297,7 @@ test.concurrent(
 
       operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
       const [, apply] = splitAt(stepsUnder(shipped('README.md'), 'Kubernetes'), 'cert secrets');
-      await operator.follow(apply);
+      await operator.follow(apply.filter(({ command }) => !command.includes('cluster init')));
       expectUpdated(operator);
       await operator.follow(guide('Adopt an existing installation'));
       expect(await operator.run(kvctlAs('backup', 'get old'))).toContain('value');
@@ -433,10 +433,13 @@ test.concurrent('after an install with a wrong image, the runbook completes the 
     operator.variables['IMAGE'] = `${IMAGE_NAME}:1`;
     const [correct, unblock] = splitAt(guide('Fix a stuck rollout'), 'get pods');
     await operator.follow(correct);
-    await operator.untilUnready('quorate-2', /Fix a stuck rollout/);
+    await operator.untilUnready('quorate-2', /kvctl cluster init/);
     expect(operator.nodes).toHaveLength(4);
 
-    await operator.follow(unblock);
+    const [deleteOld, finish] = splitAt(unblock, ROLLOUT);
+    await operator.follow(deleteOld);
+    await operator.until('all pods are replaced', () => operator.nodes.length === 6);
+    await operator.follow([...guide('Initialize a cluster'), ...finish]);
     expectUpdated(operator);
     expect(operator.nodes).toHaveLength(6);
     await operator.run(kvctlAs('shop', 'put new value'));
@@ -447,6 +450,38 @@ test.concurrent('an install that waits for every resource, as Flux does, needs n
   inNamespace('wait', async (operator) => {
     await operator.follow(withFlags(guide('Install'), '--wait --wait-for-jobs --timeout=170s'));
     expect(await operator.run('kubectl -n $NS get pvc quorate-backups')).toContain('Bound');
+  }),
+);
+
+test.concurrent('after all volumes are lost, no upgrade or reinstall creates a cluster', () =>
+  inNamespace('lost', async (operator) => {
+    await operator.follow(withFlags(guide('Install'), '--wait --timeout=170s'));
+    await operator.run(
+      'kubectl -n $NS wait --for=condition=complete job/quorate-init --timeout=2m',
+    );
+    await operator.run(kvctlAs('shop', 'put old value'));
+    for (const pod of operator.nodes) pod.mayFail = true;
+    await operator.run(`
+      kubectl -n $NS delete pvc -l app=quorate --wait=false
+      kubectl -n $NS delete pod -l app=quorate --grace-period=1`);
+    const expectNoCluster = async (): Promise<void> => {
+      expect(await operator.run('kubectl -n $NS get jobs')).not.toContain('quorate-init');
+      for (const name of NODES) await operator.untilUnready(name, /volumes are mounted/);
+      expect(await operator.exitCode(kvctlAs('shop', 'get old'))).toBe(EXIT.unavailable);
+    };
+
+    await operator.until('all pods are replaced', () => operator.nodes.length === 6);
+    await operator.run('helm upgrade quorate $CHART -n $NS --reuse-values');
+    await expectNoCluster();
+    for (const pod of operator.nodes) pod.mayFail = true;
+    await operator.follow(splitAt(guide('Uninstall'), 'delete pvc')[0]);
+    await operator.until('all pods stop', () => operator.nodes.every((pod) => pod.isFinished));
+    await operator.follow(splitAt(guide('Install'), 'helm install')[1]);
+    await operator.until('the pods are back', () => operator.nodes.length === 9);
+    await expectNoCluster();
+
+    await operator.follow([...guide('Initialize a cluster'), { command: ROLLOUT }]);
+    expect(await operator.exitCode(kvctlAs('shop', 'get old'))).toBe(EXIT.notFound);
   }),
 );
 
@@ -501,6 +536,8 @@ test.concurrent('with four machines in two zones, the third pod is not scheduled
         (await operator.run(reasons)).includes('topology spread constraints'),
     );
     expect(operator.nodes).toHaveLength(2);
+    // The Job that initializes the cluster is stopped while it waits for the third node.
+    for (const pod of operator.pods) pod.mayFail ||= pod.name.startsWith('quorate-init');
   }),
 );
 
@@ -584,7 +621,9 @@ test('two cells with key groups keep their settings, and shrink and grow by a ce
     // The chart only prefers three zones for the second cell.
     for (const [pod, machine] of Object.entries({ 3: 'm1', 4: 'm3', 5: 'm4' }))
       await placeVolume(operator, `quorate-${pod}`, machine);
-    await operator.follow(guide('Start with several cells'));
+    // Because of these claims, Helm leaves the initialization to the operator.
+    const [start, check] = splitAt(guide('Start with several cells'), ROLLOUT);
+    await operator.follow([...start, ...guide('Initialize a cluster'), ...check]);
     await expectTwoCells();
     await operator.run(
       `for n in $(seq 20); do echo '{"key":"{'$n'}","value":""}'; done | ${kvctlAs('shop', 'import -')}`,

@@ -62,6 +62,7 @@ beforeAll(async () => {
   await succeeds(undefined, 'cert add shop --role orders --in prod');
   for (const name of ['n1', 'shop', 'admin']) appendFileSync(fileOf(name), `# ${SECRET}\n`);
   for (const node of nodes) node.launch();
+  await succeeds('admin', 'cluster init');
   await eventually(
     'all nodes serve',
     async () => (await kvctlAs('admin', 'put up 1 --consistency ALL')).code === 0,

@@ -91,10 +91,14 @@ test('a cluster that starts with cells refuses a node without --cells, and notic
   for (const node of cell) node.launch();
   await untilState(cell, 'refilling');
   for (const node of cell.slice(0, 2)) {
-    const advice = `restart ${node.id} once with --trust-folder`;
-    await eventually(advice, async () => (await runOn(n1, 'doctor')).includes(advice));
+    const advice = new RegExp(`restart ${node.id} once with --trust-folder (t\\w{12})`);
+    let token: string | undefined;
+    await eventually(`${node.id} shows a token`, async () => {
+      token = advice.exec(await runOn(n1, 'doctor'))?.[1];
+      return token !== undefined;
+    });
     await node.stop();
-    node.env = { QUORATE_TRUST_FOLDER: 'true' };
+    node.env = { QUORATE_TRUST_FOLDER: token };
     node.launch();
     await untilState([node], 'serving');
   }

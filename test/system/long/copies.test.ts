@@ -17,6 +17,7 @@ import { kvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
+import { trustTokenOf } from '../../support/trust-folder.js';
 
 const IDS = ['n1', 'n2', 'n3'];
 const ORIGINAL = [0, 1, 2];
@@ -212,7 +213,7 @@ test.each([false, true])(
     const [emptyN1] = ['n1', 'n2'].map((id) => launch(id, 'new')) as [NodeProcess];
     await untilKvctlPrints(2, 'cluster status', 'data held only by them is lost');
     await stop(emptyN1);
-    launch('n1', 'new', ORIGINAL, '--trust-folder');
+    launch('n1', 'new', ORIGINAL, '--trust-folder', trustTokenOf(join(folder, 'new', 'n1')));
     await untilKvctlSucceeds(2, 'cluster status');
     expect(await valueAt(0)).toBe('value');
   },

@@ -166,14 +166,14 @@ test('the others refuse a lone first member that was emptied, and rebuild it onc
   ]);
   await kvctlOn(n1, 'put key value');
   await untilKvctlPrints(n1, 'cluster replication 3', 'replication factor 3');
-  await untilKvctlPrints(n1, 'cluster add n2 n3', 'Add --seeds');
+  await untilKvctlPrints(n1, 'cluster add n2 n3', 'The change is complete');
   const stopAndEmptyN1 = async (): Promise<void> => {
     await n1.stop('SIGKILL');
     rmSync(join(cluster.folder, 'n1'), { recursive: true });
   };
   await stopAndEmptyN1();
   n1.launch();
-  // Without seeds, the emptied n1 starts a cluster of its own. Its write must not reach the others.
+  // On loopback and without seeds, n1 initializes itself. Its write must not reach the others.
   await untilKvctlPrints(n1, 'put key astray', '0: ');
   expect(await kvctlOn(n2, 'get key')).toMatch(/^0: .*value$/s);
   await stopAndEmptyN1();

@@ -15,6 +15,7 @@ import { kvctl } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
+import { trustTokenOf } from '../../support/trust-folder.js';
 
 let folder: string;
 let ports: number[];
@@ -104,6 +105,8 @@ async function stopAll(): Promise<void> {
   await Promise.all(running.splice(0).map((node) => node.stop()));
 }
 
+const trusting = (id: string) => ['--trust-folder', trustTokenOf(join(folder, id))];
+
 const launchAll = (places: readonly number[]): NodeProcess[] =>
   ['n1', 'n2', 'n3'].map((id) => launch(id, places));
 
@@ -135,9 +138,9 @@ test('if nodes have moved and cannot find each other, status, readiness and doct
   await untilKvctlSucceeds(0, 'put key value --consistency ALL');
   await stopAll();
   // With --trust-folder, a node serves at once instead of first waiting for the others.
-  launch('n1', [3, 1, 2], '--trust-folder', '--metrics-port', String(ports[6]));
-  launch('n2', [0, 4, 2], '--trust-folder');
-  launch('n3', [0, 1, 5], '--trust-folder');
+  launch('n1', [3, 1, 2], ...trusting('n1'), '--metrics-port', String(ports[6]));
+  launch('n2', [0, 4, 2], ...trusting('n2'));
+  launch('n3', [0, 1, 5], ...trusting('n3'));
   for (const place of [3, 4, 5]) await untilKvctlSucceeds(place, 'cluster placement');
   const endpoints = [3, 4, 5].map(addressOf);
   expect(await kvctl('cluster status', { endpoints })).toMatchObject({
@@ -239,7 +242,10 @@ describe('in a cluster that has grown from one node', () => {
     cpSync(join(folder, 'n1'), join(folder, 'copy'), { recursive: true });
     n1.launch();
     await untilKvctlSucceeds(0, 'put key later --consistency ALL');
-    const copy = launchGrown('n1', 3, { data: 'copy', flags: ['--trust-folder'] });
+    const copy = launchGrown('n1', 3, {
+      data: 'copy',
+      flags: trusting('copy'),
+    });
     await n1.stop();
     await eventually(
       'the copy has found the others, or given them up',

@@ -84,7 +84,7 @@ describe('a node with a damaged data folder', () => {
     node.launch();
     expect(await node.ended()).toBe(1);
     expect(node.log).toMatch(/CURRENT[^]*--trust-folder/);
-    node.launch('exec "$@" --trust-folder');
+    node.launch(`exec "$@" ${/--trust-folder t\w+/.exec(node.log)?.[0]}`);
     await untilState([node], 'serving');
     expect(await client.get(bytes('k'))).toMatchObject({ found: true });
   });

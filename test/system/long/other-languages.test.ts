@@ -63,8 +63,9 @@ async function startNodes(security: 'TLS' | 'no TLS') {
   onTestFinished(async () => void (await Promise.all(nodes.map((node) => node.stop('SIGKILL')))));
 
   const put = `put ready yes --consistency ALL --endpoints ${endpoints.join(',')}${flagOf('shop')}`;
-  const launch = async () => {
+  const launch = async ({ isNew = false } = {}) => {
     for (const node of nodes) node.launch();
+    if (isNew && security === 'TLS') await kvctlInFolder(`cluster init${flagOf('admin')}`);
     await eventually('all nodes take writes', () =>
       kvctlInFolder(put).then(
         () => true,
@@ -72,7 +73,7 @@ async function startNodes(security: 'TLS' | 'no TLS') {
       ),
     );
   };
-  await launch();
+  await launch({ isNew: true });
   return { nodes, launch, endpoints, identity: identityOf('shop') };
 }
 

@@ -124,14 +124,27 @@ test('clients keep working when kvctl dev is restarted', async () => {
 });
 
 test.each([false, true])(
-  'clients keep working when all nodes are replaced (TLS: %s)',
+  'clients do not follow when all nodes are replaced (TLS: %s)',
   async (tls) => {
     const { options, startEmpty } = await prepareThreeNodes(tls);
-    let nodes = IDS.map((id) => startEmpty(id));
-    await expectClientsToSurvive(options, async () => {
-      await Promise.all(nodes.map((node) => stop(node, 'SIGKILL')));
-      nodes = IDS.map((id) => startEmpty(id));
+    const create = async (): Promise<ChildProcess[]> => {
+      const nodes = IDS.map((id) => startEmpty(id));
+      if (tls) await kvctlOk(['cluster', 'init', '--identity', options.identity]);
+      return nodes;
+    };
+    const nodes = await create();
+    await using kv = await connect({ ...options, ...PATIENT });
+    await kv.put('k', 'old');
+    await eventually('the client knows the cluster identity', () => kv.cluster().identity !== '');
+    await Promise.all(nodes.map((node) => stop(node, 'SIGKILL')));
+    await create();
+    await eventually('all are refused', () => kv.cluster().refused.length === IDS.length);
+    await expect(kv.put('k', 'new', { timeoutMs: 1_000 })).rejects.toMatchObject({
+      code: 'WRONG_CLUSTER',
+      outcome: 'none',
     });
+    await using fresh = await connect({ ...options, ...PATIENT });
+    expect(await fresh.get('k')).toBeUndefined();
   },
 );
 
@@ -146,9 +159,8 @@ test('a client stays with its last node while the others become another cluster'
     await stop(nodes[i] as ChildProcess, 'SIGTERM');
     startEmpty(id, 'other');
   }
-  expect(await kv.get('k')).toBeUndefined();
-  expect(kv.cluster().name).toBe('other');
-  expect(replacementWarnings()).toHaveLength(1);
+  await expect(kv.get('k', { timeoutMs: 1_000 })).rejects.toMatchObject({ code: 'WRONG_CLUSTER' });
+  expect(replacementWarnings()).toEqual([]);
 });
 
 test('nothing changes for a client when the nodes are emptied and rebuilt one by one', async () => {

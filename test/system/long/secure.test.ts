@@ -83,6 +83,7 @@ describe('a cluster that is set up as its manual says', () => {
       node.launch();
     }
     await succeeds('cert add shop --role writer --in prod');
+    await succeeds('cluster init --identity prod/admin.pem');
     await eventually(
       'all serve',
       () =>

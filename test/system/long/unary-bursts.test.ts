@@ -45,6 +45,7 @@ async function startNode(security: string) {
   if (security === 'TLS') node.clientIdentity = `${data}/ca/shop.pem`;
   onTestFinished(async () => void (await node.stop('SIGKILL')));
   node.launch();
+  if (security === 'TLS') await kvctlOk(`cluster init --identity ${data}/ca/admin.pem`);
   const put = () => node.ask((client) => client.put(Buffer.from('ready'), Buffer.of()));
   await eventually('the node takes writes', () => put().then(Boolean, () => false));
   return node;

@@ -80,6 +80,8 @@ export class FakeNode {
   up = true;
   clusterId = 'cluster-1';
   clusterIdentity = 'aa';
+  /** Whether it presents itself as the node of `kvctl dev`. */
+  development = false;
   readonly clock: VirtualClock;
   readonly links = new Set<FakeLink>();
 
@@ -96,6 +98,7 @@ export class FakeNode {
       clusterName: this.clusterId === 'cluster-1' ? 'test' : 'other',
       clusterId: this.clusterId,
       clusterIdentity: this.clusterIdentity,
+      development: this.development,
       members: this.cluster.members,
       replicationFactor: this.cluster.replicationFactor,
       placementVersion: 1,

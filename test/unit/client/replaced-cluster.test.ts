@@ -32,13 +32,68 @@ async function start(identity: string, ...ids: string[]): Promise<void> {
   await cluster.time.advance(20);
 }
 
+const first = (items: AsyncIterable<unknown>) => items[Symbol.asyncIterator]().next();
+
 async function replaceAll(identity = 'bb'): Promise<void> {
   stop('n1', 'n2', 'n3');
   cluster.records.clear();
   await start(identity, 'n1', 'n2', 'n3');
 }
 
-describe('a new cluster that replaces the old one at the same addresses', () => {
+describe('a new cluster at the addresses of the old one', () => {
+  test.each([
+    ['neither is', false, false],
+    ['only the old one is', true, false],
+    ['only the new one is', false, true],
+  ])('gets no request if %s kvctl dev', async (_, wasDev, isDev) => {
+    for (const node of cluster.nodes) node.development = wasDev;
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
+    for (const node of cluster.nodes) node.development = isDev;
+    await replaceAll();
+    expect(await runUntilSettled(cluster, kv.put('k', 'v'))).toMatchObject({
+      code: 'WRONG_CLUSTER',
+      outcome: 'none',
+      message: expect.stringContaining('connect again') as string,
+    });
+    expect(cluster.sent).toEqual([]);
+    expect(kv.cluster().identity).toBe('aa');
+    expect(warn).not.toHaveBeenCalled();
+  });
+
+  test('ends reads, scans, watches and waits for a lock', async () => {
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
+    await replaceAll();
+    for (const call of [
+      () => kv.get('k'),
+      () => first(kv.scan()),
+      () => first(kv.watch()),
+      () => kv.lock('l'),
+    ])
+      expect(await runUntilSettled<unknown>(cluster, call())).toMatchObject({
+        code: 'WRONG_CLUSTER',
+      });
+  });
+
+  test('is named as empty before it is initialized, and the old one is used when it returns', async () => {
+    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
+    await replaceAll('');
+    expect(await runUntilSettled(cluster, kv.get('k'))).toMatchObject({
+      code: 'UNAVAILABLE',
+      message: expect.stringMatching(
+        /empty data folder.*volumes are mounted.*cluster init/,
+      ) as string,
+    });
+    await replaceAll('bb');
+    await replaceAll('aa');
+    await runUntilResolved(cluster, kv.put('k', 'v'));
+  });
+});
+
+describe('a kvctl dev that replaces the previous one', () => {
+  beforeEach(() => {
+    for (const node of cluster.nodes) node.development = true;
+  });
+
   test.each([ALL_ENDPOINTS, 'n2:7101', 'alias:1'])(
     'is used, with one warning, by a connection to %s',
     async (endpoints) => {
@@ -124,15 +179,6 @@ describe('a new cluster that replaces the old one at the same addresses', () => 
     await cluster.time.advance(50);
     await replaceAll();
     expect(await runUntilSettled(cluster, failure)).toMatchObject({ code: 'WRONG_CLUSTER' });
-  });
-
-  test('is used while one of its members is down, once a new dial of that member has failed', async () => {
-    const kv = await cluster.connect({ endpoints: ALL_ENDPOINTS });
-    stop('n1', 'n2', 'n3');
-    await start('bb', 'n1', 'n2');
-    expect(kv.cluster().identity).toBe('aa');
-    stop('n3');
-    expect(kv.cluster().identity).toBe('bb');
   });
 });
 

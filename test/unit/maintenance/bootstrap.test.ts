@@ -56,7 +56,7 @@ describe('the first start', () => {
     await cluster.start('n2');
     await cluster.advance(MINUTE);
     expect(cluster.servingState('n1')).toMatch(
-      /^waiting: it needs n3 to .*\. If the cluster is new, start n3, .*stuck rollout.*\. If this node has had data, first .*volume is mounted.*--trust-folder.*empty cluster/,
+      /^waiting: it needs n3 to .*\. If the cluster is new, start n3, .*stuck rollout.*\. If this node has had data, first .*volume is mounted.*never had data.*--trust-folder TOKEN/,
     );
     expect(await cluster.put('n1', 'k', 'v')).toBe('NO_QUORUM');
     await cluster.start('n3');

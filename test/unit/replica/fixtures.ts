@@ -158,6 +158,7 @@ export function singleNodeOptions(nodeId = IDENTITY.nodeId) {
     gossip: () => [],
     // No other node can confirm that this one is new.
     trustFolder: true,
+    issueTrustToken: () => 'TOKEN',
     hasCopies: false,
     isAlone: false,
   } satisfies Partial<LocalReplicaOptions>;

@@ -61,6 +61,7 @@ function open(isAlone: boolean) {
     log: silentLog,
     identity,
     trustFolder: false,
+    issueTrustToken: () => 'TOKEN',
     knows: KNOWN_FEATURES,
     firstList: { members: [], replication: 1 },
   };

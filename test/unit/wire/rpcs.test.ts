@@ -85,7 +85,6 @@ const report = {
   waitReason: '',
   isQuarantined: false,
   isBusy: true,
-  needsSeeds: false,
   held: 7,
   copied: 0,
 };

@@ -54,8 +54,8 @@ quorate-0.{{ $service }},quorate-1.{{ $service }},quorate-2.{{ $service }}
 {{- end }}
 
 {{/*
-The first three nodes, and the three that follow the initial members. Without the latter, initial members
-that all lose their volumes would start an empty cluster. They are listed before they exist, so that
+The first three nodes, and the three that follow the initial members. Through the latter, initial members
+that all lose their volumes find the rest of the cluster. They are listed before they exist, so that
 scaling restarts no pod. With cert-manager, it does anyway.
 */}}
 {{- define "quorate.seeds" -}}

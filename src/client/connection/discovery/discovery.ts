@@ -4,7 +4,7 @@ import type { CancelTimer, Timers } from '../../../io/ports/timers.js';
 import type { NodeState } from '../nodes/node-state.js';
 import type { ClusterMap } from './cluster-map.js';
 import { Dialer } from './dialer.js';
-import { findClusterMismatch, findReplacementCluster } from './foreign-nodes.js';
+import { findClusterMismatch, isNextDevNode } from './foreign-nodes.js';
 
 /** The backoff for rereading the member list, in case disconnected members have new addresses. */
 const MEMBER_REFRESH_BACKOFF = { baseMs: 2_000, maxMs: 30_000 };
@@ -16,12 +16,12 @@ export interface ClusterEvents {
   onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void;
   /** Called when a link opens or closes. */
   onChange(): void;
-  /** Called when the map switches to a different cluster, before any of its nodes is connected. */
+  /** Called when the map switches to the next `kvctl dev`, before its node is connected. */
   onReplaced(welcome: Welcome): void;
 }
 
 /**
- * Keeps the `ClusterMap` current, also when another cluster replaces this one.
+ * Keeps the `ClusterMap` current, and keeps nodes of other clusters out of it.
  *
  * Only a `Welcome` carries the member list and the cluster identity. To learn of changes, this
  * class therefore opens a temporary link to a connected node, reads its `Welcome`, and closes the
@@ -106,12 +106,15 @@ export class Discovery {
   #onState(node: NodeState, state: LinkState): void {
     if (state.kind === 'open') this.#onWelcome(node, state.welcome, state.roundTripMs);
     else this.dialer.onClosed(node, state);
-    if (this.map.welcome !== undefined && !this.map.nodes.some(({ open }) => open)) {
+    const { welcome: own, nodes } = this.map;
+    if (own !== undefined && !nodes.some(({ open }) => open)) {
       // No node is connected, so redial the user's endpoints. One that was dropped as a duplicate
       // may lead to a different node by now.
       this.dialer.dialEndpoints();
-      const replacement = findReplacementCluster(this.dialer.endpoints, this.map.nodes);
-      if (replacement !== undefined) this.#changeCluster(replacement);
+      const next = nodes
+        .map(({ foreignWelcome }) => foreignWelcome)
+        .find((welcome) => welcome !== undefined && isNextDevNode(welcome, own));
+      if (next !== undefined) this.#changeCluster(next);
     }
     this.#pollIdentity();
     this.events.onChange();
@@ -121,12 +124,7 @@ export class Discovery {
     const mismatch = findClusterMismatch(welcome, this.map.welcome, this.map.identity);
     if (mismatch !== undefined) {
       // The node is *foreign*: it belongs to another cluster, or cannot say yet to which.
-      if (node.foreignWelcome === undefined) {
-        // The cluster may have been replaced. Only connection failures from now on count as
-        // evidence that its nodes are gone.
-        this.#identityPollCount = 0;
-        for (const other of this.map.nodes) other.forgetFailedDials();
-      }
+      if (node.foreignWelcome === undefined) this.#identityPollCount = 0;
       node.onForeign(welcome, mismatch.code, mismatch.reason);
       return;
     }
@@ -143,7 +141,7 @@ export class Discovery {
     if (hasNewList) this.dialer.dialMembers({ includeIndirect: true });
   }
 
-  /** Forgets the current cluster, and connects to the one that has replaced it. */
+  /** Forgets the current `kvctl dev`, and connects to the one that has replaced it. */
   #changeCluster(welcome: Welcome): void {
     this.dialer.reset();
     void this.#refreshLink?.close(/* graceMs */ 0);

@@ -5,7 +5,6 @@
 
 import type { ErrorCode } from '../../../core/errors.js';
 import type { Welcome } from '../../../io/messages/link.js';
-import type { NodeState } from '../nodes/node-state.js';
 
 /**
  * Returns why the connection must not use the node that sent `welcome`, or undefined if it may.
@@ -29,7 +28,7 @@ export function findClusterMismatch(
   if (clusterIdentity === '') {
     return {
       code: 'UNAVAILABLE',
-      reason: 'is new, and does not know the identity of its cluster yet',
+      reason: 'has started with an empty data folder',
     };
   }
   const reason =
@@ -39,32 +38,14 @@ export function findClusterMismatch(
 }
 
 /**
- * Returns the `Welcome` of a cluster that has replaced the old one at the user's endpoints, if any.
- * All of the following must hold:
- *
- * - Every known node is now foreign or has failed a connection attempt.
- * - A majority of the endpoints respond as the new cluster.
- * - The new cluster lists the remaining endpoints as its members.
+ * Whether `next` comes from a `kvctl dev` that has replaced the one that sent `previous`, at the
+ * same address. This is the only case in which a connection moves to another cluster.
  */
-export function findReplacementCluster(
-  endpoints: readonly string[],
-  nodes: readonly NodeState[],
-): Welcome | undefined {
-  if (!nodes.every((node) => node.foreignWelcome !== undefined || node.isUnreachable))
-    return undefined;
-  const welcomes = endpoints.map(
-    (candidate) => nodes.find(({ endpoint }) => endpoint === candidate)?.foreignWelcome,
+export function isNextDevNode(next: Welcome, previous: Welcome): boolean {
+  return (
+    previous.development === true &&
+    next.development === true &&
+    Boolean(next.clusterIdentity) &&
+    next.members[0]?.address === previous.members[0]?.address
   );
-  return welcomes.find((welcome) => {
-    if (!welcome?.clusterIdentity) return false;
-    const remainingEndpoints = endpoints.filter(
-      (_, i) => welcomes[i]?.clusterIdentity !== welcome.clusterIdentity,
-    );
-    return (
-      remainingEndpoints.length < endpoints.length / 2 &&
-      remainingEndpoints.every((candidate) =>
-        welcome.members.some(({ address }) => address === candidate),
-      )
-    );
-  });
 }

@@ -116,11 +116,6 @@ export class NodeState {
     this.#status = { kind: 'dropped' };
   }
 
-  /** Makes the node count as unreachable only after another attempt to connect has failed. */
-  forgetFailedDials(): void {
-    if (this.#status.kind === 'unreachable') this.#status = { ...this.#status, kind: 'broken' };
-  }
-
   onPong(pong: NodePong, sentAtMs: number, roundTripMs: number): void {
     this.#quarantined = pong.quarantined;
     this.roundTrips.add(roundTripMs);

@@ -174,16 +174,17 @@ class LeaseAcquirer {
     // The first try assumes that the lease is free. Later tries read first, because even a failed
     // compare-and-set costs the replicas a write.
     let state: State = mustYield ? { kind: 'yield' } : TRY_ABSENT;
+    const backOff = (error: unknown): State => backOffOrThrow(error, connection);
     for (;;) {
       switch (state.kind) {
         case 'yield':
           state = (await this.#waitForTurn(/* pollMs */ 0)) ?? TRY_ABSENT;
           break;
         case 'read':
-          state = await this.#read().catch(backOffOrThrow);
+          state = await this.#read().catch(backOff);
           break;
         case 'try':
-          state = await this.#tryAcquire(state.expect, state.wasLate).catch(backOffOrThrow);
+          state = await this.#tryAcquire(state.expect, state.wasLate).catch(backOff);
           break;
         case 'queue':
           if (this.#remainingWaitMs <= 0) throw this.#timeoutError(undefined);
@@ -332,12 +333,13 @@ class LeaseAcquirer {
   }
 }
 
-function backOffOrThrow(error: unknown): State {
+function backOffOrThrow(error: unknown, { map }: Connection): State {
   if (!(error instanceof KvError)) throw error;
-  // Two errors that are not `retryable` are retried too: the cluster was replaced, or the key no
-  // longer remembers the request's outcome. That is safe, because the next try first reads who
+  // Two errors that are not `retryable` are retried too: `kvctl dev` was restarted, or the key
+  // no longer remembers the request's outcome. That is safe, because the next try first reads who
   // holds the lease.
-  if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER') throw error;
+  const hasMoved = error.code === 'WRONG_CLUSTER' && map.welcome?.development === true;
+  if (!error.retryable && !isEvictedRequest(error) && !hasMoved) throw error;
   return { kind: 'back-off', failure: error };
 }
 
