@@ -6,7 +6,7 @@ import { isatty } from 'node:tty';
 import pc from 'picocolors';
 import { RELEASE } from '../src/release.js';
 import { certCommand } from './commands/cert/cert.js';
-import { revokeCommand } from './commands/access/revoke.js';
+import { readmitCommand, revokeCommand } from './commands/access/revoke.js';
 import { roleCommand } from './commands/access/role.js';
 import { batchCommand } from './commands/keys/batch.js';
 import { benchCommand } from './commands/bench/bench.js';
@@ -100,6 +100,7 @@ const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
     tokenCommand,
     roleCommand,
     revokeCommand,
+    readmitCommand,
   ],
   'Troubleshooting:': [
     doctorCommand,

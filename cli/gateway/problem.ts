@@ -21,7 +21,7 @@ export const GATEWAY_ERRORS = {
   UNAUTHENTICATED: {
     status: 401,
     advice:
-      "The token's identity is revoked or has expired. An operator can run `kvctl cert renew NAME`, and replace the gateway's copy.",
+      "The token's identity is revoked or has expired. An operator can run `kvctl cert renew NAME`, after `kvctl readmit NAME` if it is revoked, and replace the gateway's copy.",
   },
   OTHER_SITE: { status: 403, advice: 'Call the gateway directly from your server.' },
   NOT_FOUND: { status: 404, advice: 'The key was never written, was deleted or has expired.' },
@@ -68,7 +68,7 @@ const STATUS_BY_CODE: Readonly<Record<string, number>> = {
 const ADVICE_BY_CODE: Readonly<Record<string, string>> = {
   INVALID_ARGUMENT: 'Nothing was changed. Correct the request.',
   UNAUTHENTICATED:
-    'The certificate of the gateway or of the nodes may be revoked, expired or from another CA. An operator can run `kvctl cert renew NAME`, and replace its file.',
+    'The certificate of the gateway or of the nodes may be revoked, expired or from another CA. An operator can run `kvctl cert renew NAME`, after `kvctl readmit NAME` if it is revoked, and replace its file.',
   NO_QUORUM: 'Too few replicas responded. See `kvctl cluster status`.',
 } satisfies Partial<Record<ErrorCode, string>>;
 

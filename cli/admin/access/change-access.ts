@@ -1,8 +1,8 @@
-// Changes the access record. `kvctl role` and `kvctl revoke` update the record by compare-and-set,
-// and then poll every node until the new version is in force there. An identity is the TLS
-// certificate of a node or client. Revoking a name rejects the certificates issued to it so far.
+// Changes the access record. `kvctl role`, `revoke` and `readmit` update the record by
+// compare-and-set, and then poll every node until the new version is in force there.
 
 import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
 import {
   ACCESS_KEY,
   decodeAccess,
@@ -14,9 +14,14 @@ import {
   type AccessRecord,
   type RemovedRules,
 } from '../../../src/core/access/access-record.js';
+import { READMISSION_FEATURE } from '../../../src/core/access/revocations.js';
 import { KvError } from '../../../src/core/errors.js';
-import { formatVersion } from '../../../src/core/records/version.js';
+import type { Expectation } from '../../../src/core/paxos/linear-decision.js';
+import { formatVersion, type Version } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
+import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
+import { findKeyReplicas } from '../cluster-status.js';
+import { checkLockouts } from './lockouts.js';
 import { findCertifiedMember } from '../certified-member.js';
 import { listCertificatesInUse } from '../identity-notes.js';
 import { withKv } from '../../options/connection.js';
@@ -35,6 +40,8 @@ interface NodesAndTime {
   readonly nodes: readonly NodeReport[];
   /** The current time according to a node, because this machine's clock may be wrong. */
   readonly wallMs: number;
+  /** The ids of the access record's replicas. */
+  readonly replicas: readonly string[];
 }
 
 export interface AccessChange {
@@ -43,8 +50,9 @@ export interface AccessChange {
    * compare-and-set.
    */
   readonly edit: (stored: Uint8Array | undefined, cluster: NodesAndTime) => AccessRecord;
-  /** The name that the change revokes. It may be a member, or the identity of this command. */
+  /** The name that the change revokes or readmits. It may be a member. */
   readonly revokes?: string;
+  readonly readmits?: string;
   /** If true, the change is printed but not stored. */
   readonly isDryRun?: boolean | undefined;
 }
@@ -69,9 +77,10 @@ export function decodeStoredAccess(stored: Uint8Array | undefined): AccessRecord
 
 /** Returns the status of each node and the cluster's time. */
 export async function fetchNodesAndTime(settings: Settings): Promise<NodesAndTime> {
-  const { cluster, nodes } = await fetchClusterStatus(settings);
+  const status = await fetchClusterStatus(settings);
+  const { cluster, nodes } = status;
   const { wallMs } = nodes.find(({ report }) => report?.state === 'serving')?.report ?? cluster;
-  return { nodes, wallMs };
+  return { nodes, wallMs, replicas: idsOf(findKeyReplicas(status, ACCESS_KEY)) };
 }
 
 /** Stores the change, waits until every node has applied it, and prints the result. */
@@ -80,14 +89,15 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
   if (change.isDryRun) return previewAccess(settings, change, cluster);
   const { nodes } = cluster;
   const { version, changes, removed } = await withKv(settings, (kv) =>
-    storeAccess(kv, change, cluster),
+    storeAccess(kv, change, cluster, settings),
   );
   const isTableOutput = (settings.output ?? 'table') === 'table';
   if (isTableOutput) note('Stored. Waiting for all nodes to apply it ...');
-  // The other nodes disconnect a revoked member, so it may never learn of the change.
-  const awaitedNodes = nodes.filter(({ id }) => id !== change.revokes);
+  // The other nodes reject a revoked member, so it may not learn of the change before it has a new
+  // certificate.
+  const awaitedNodes = nodes.filter(({ id }) => id !== (change.revokes ?? change.readmits));
   const pendingReasons = await Promise.all(
-    awaitedNodes.map((node) => waitUntilInForce(node, version, settings, change)),
+    awaitedNodes.map((node) => waitUntilInForce(node, version, settings)),
   );
   const inForce = idsOf(awaitedNodes.filter((_, index) => pendingReasons[index] === undefined));
   const pending = awaitedNodes.flatMap(({ id }, index) =>
@@ -116,12 +126,13 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
 
 async function previewAccess(
   settings: Settings,
-  { edit }: AccessChange,
+  change: AccessChange,
   cluster: NodesAndTime,
 ): Promise<void> {
   const stored = await withKv(settings, (kv) => kv.get(ACCESS_KEY, { consistency: 'QUORUM' }));
+  const { after } = planChange(stored, change, cluster, settings);
   // Decoding checks the names and limits, as a node would.
-  const difference = diffAccess(stored, decodeAccess(encodeAccess(edit(stored, cluster))));
+  const difference = diffAccess(stored, decodeAccess(encodeAccess(after)));
   await printFields(settings.output, toChangeFields(difference.changes), {
     ...difference,
     dryRun: true,
@@ -129,8 +140,12 @@ async function previewAccess(
   note('Dry run: nothing was changed.');
 }
 
+function decodeOrEmpty(stored: Uint8Array | undefined): AccessRecord {
+  return (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
+}
+
 function diffAccess(stored: Uint8Array | undefined, after: AccessRecord): AccessDiff {
-  const before = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
+  const before = decodeOrEmpty(stored);
   return { changes: describeChanges(before, after), removed: listRemovedRules(before, after) };
 }
 
@@ -166,21 +181,86 @@ function warnIfIneffective(
   }
 }
 
+/**
+ * Returns the record to store, and the node that must coordinate the write if not every node can.
+ *
+ * Nodes of 0.11.0 enforce the state `revoked`, but refuse to coordinate a write that adds it. If no
+ * other node responds, the names get dated revocations instead, so that they can still be locked out.
+ */
+function planChange(
+  stored: Uint8Array | undefined,
+  { edit }: AccessChange,
+  cluster: NodesAndTime,
+  settings: Settings,
+): { after: AccessRecord; coordinator?: NodeReport } {
+  const before = decodeOrEmpty(stored).revoked;
+  const after = edit(stored, cluster);
+  checkLockouts(before, after.revoked, cluster.replicas, settings);
+  const changed = [...after.revoked].filter(
+    ([name, entry]) => entry.state === 'revoked' && !isDeepStrictEqual(entry, before.get(name)),
+  );
+  const upgraded = cluster.nodes.filter(({ report }) =>
+    report?.upgrade?.knows.includes(READMISSION_FEATURE),
+  );
+  if (changed.length === 0 || upgraded.length === cluster.nodes.length) return { after };
+  // The other nodes are about to disconnect a revoked one, or have done so.
+  const coordinator = upgraded.find(
+    ({ id, report }) => report?.state === 'serving' && after.revoked.get(id)?.state !== 'revoked',
+  );
+  if (coordinator !== undefined) return { after, coordinator };
+  const revoked = new Map(after.revoked);
+  for (const [name, { atMs }] of changed) {
+    const old = before.get(name);
+    const dated = { state: 'dated', atMs: Math.max(atMs, cluster.wallMs) } as const;
+    revoked.set(name, old?.state === 'revoked' ? old : dated);
+    if (old?.state === 'revoked') continue;
+    note(
+      `warning: the nodes run an earlier release, which revokes only the certificates that ${name} has now. After the upgrade, run: kvctl revoke ${name}`,
+    );
+  }
+  return { after: { ...after, revoked } };
+}
+
 /** Edits the access record by compare-and-set. */
 export async function storeAccess(
   kv: Kv<Uint8Array>,
-  { edit }: AccessChange,
+  change: AccessChange,
   cluster: NodesAndTime,
+  settings: Settings,
 ): Promise<AccessDiff & { version: string }> {
-  let stored = await kv.get(ACCESS_KEY, { consistency: 'LINEARIZABLE' });
   for (;;) {
-    const after = edit(stored, cluster);
-    const expect = stored === undefined ? 'absent' : { value: stored };
-    const result = await kv.cas(ACCESS_KEY, { expect }, encodeAccess(after));
-    if (result.swapped)
-      return { version: formatVersion(result.version), ...diffAccess(stored, after) };
-    stored = result.found?.value;
+    const stored = await kv.get(ACCESS_KEY, { consistency: 'LINEARIZABLE' });
+    const { after, coordinator } = planChange(stored, change, cluster, settings);
+    const value = encodeAccess(after);
+    const version = await (coordinator === undefined
+      ? swapThroughSdk(kv, stored, value)
+      : withNode(coordinator.endpoint, settings, (node) => swapThroughNode(node, stored, value)));
+    if (version !== undefined)
+      return { version: formatVersion(version), ...diffAccess(stored, after) };
   }
+}
+
+/** Returns the new version, or undefined if the access record is no longer `stored`. */
+async function swapThroughSdk(
+  kv: Kv<Uint8Array>,
+  stored: Uint8Array | undefined,
+  value: Uint8Array,
+): Promise<Version | undefined> {
+  const result = await kv.cas(ACCESS_KEY, { expect: stored ? { value: stored } : 'absent' }, value);
+  return result.swapped ? result.version : undefined;
+}
+
+/** Like {@link swapThroughSdk}, but with a chosen coordinator. */
+async function swapThroughNode(
+  node: UnaryClient,
+  stored: Uint8Array | undefined,
+  value: Uint8Array,
+): Promise<Version | undefined> {
+  const expect: Expectation = stored ? { kind: 'value', value: stored } : { kind: 'absent' };
+  return (
+    (await node.put(ACCESS_KEY, value, { consistency: 'LINEARIZABLE', expect })).version ??
+    undefined
+  );
 }
 
 /**
@@ -188,15 +268,11 @@ export async function storeAccess(
  * undefined on success, and otherwise with the reason for the failure.
  */
 export function waitUntilInForce(
-  member: NodeReport,
+  { id, endpoint }: NodeReport,
   version: string,
   settings: Settings,
-  change: AccessChange,
 ): Promise<string | undefined> {
-  const { revokes } = change;
-  const { id, address, endpoint, report } = member;
   const deadlineMs = performance.now() + APPLY_TIMEOUT_MS;
-  const revokesSelf = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
   return withNode(endpoint, settings, async (node) => {
     for (;;) {
       // The reason that applies if the node responds, but still has an older version.
@@ -209,14 +285,6 @@ export function waitUntilInForce(
         if (access.version >= version) return undefined;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        // An admin may revoke its own name. The node accepted that name before the change (it sent
-        // a `report`), so a rejection now proves that the change is in force.
-        if (revokesSelf && report !== undefined && error.code === 'UNAUTHENTICATED') {
-          if (!endpoint.includes('/')) return undefined;
-          // An endpoint of the form `HOST:PORT/ID` reaches the member through another node. The
-          // rejection then came from that other node, so query the member directly.
-          return waitUntilInForce({ ...member, endpoint: address }, version, settings, change);
-        }
         reason = error.message;
       }
       if (performance.now() > deadlineMs) return reason;

@@ -1,14 +1,48 @@
-// Helps `kvctl role` and `kvctl restore` load revocations from a file without unknowingly locking
-// out a member or the running command. A revocation rejects all certificates of a name that
-// start before a given time.
+// Keeps changes of the access record from locking out the running command or the members, and
+// merges the revocations of a file or backup into those of a cluster.
 
-import type { AccessRecord } from '../../../src/core/access/access-record.js';
+import { isDeepStrictEqual } from 'node:util';
+import {
+  findRejectionReason,
+  rejects,
+  type Revocation,
+  type RevocationsByName,
+} from '../../../src/core/access/revocations.js';
+import { majority } from '../../../src/core/quorums/consistency.js';
 import type { NodeReport } from '../node-reports.js';
+import { refusalError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 
-/** The time of each revocation in milliseconds, by revoked name. */
-type Revocations = AccessRecord['revoked'];
+/**
+ * Throws if the change would leave nobody able to undo it: if it rejects this command's certificate,
+ * or revokes so many of the access record's `replicas` that the others are no quorum.
+ */
+export function checkLockouts(
+  before: RevocationsByName,
+  after: RevocationsByName,
+  replicas: readonly string[],
+  { identity }: Pick<Settings, 'identity'>,
+): void {
+  const holder = identity?.identity.holder;
+  if (holder && !findRejectionReason(before, holder) && findRejectionReason(after, holder)) {
+    throw refusalError(
+      'LOCKOUT',
+      `this would lock out ${holder.name}, the identity of this command`,
+      "Nothing was changed. Run the command with another admin's or a node's --identity. `kvctl cert add NAME --role admin` creates an admin.",
+    );
+  }
+  const listRevoked = (revocations: RevocationsByName) =>
+    replicas.filter((id) => revocations.get(id)?.state === 'revoked');
+  const revokedIds = listRevoked(after);
+  const hasQuorum = replicas.length - revokedIds.length >= majority(replicas.length);
+  if (hasQuorum || revokedIds.length <= listRevoked(before).length) return;
+  throw refusalError(
+    'LOCKOUT',
+    `without ${revokedIds.join(' and ')}, the cluster would have no quorum, not even for kvctl readmit`,
+    "Nothing was changed. First readmit or remove a revoked member. If a node's identity was stolen, replace the CA: kvctl cert renew --new-ca",
+  );
+}
 
 /**
  * The start assumed for a certificate that cannot be inspected. It precedes every revocation, so
@@ -40,33 +74,47 @@ export function listEssentialCertificates(
 }
 
 /**
- * Adds saved revocations to the current ones, and lifts none. It skips those that would reject a
- * certificate in `issuedAtMs`, because a file may come from a cluster that uses the same names.
+ * Adds saved revocations to the current ones. It lifts no revocation, and undoes no later
+ * readmission. It skips those that would reject a certificate in `issuedAtMs`, because a file may
+ * come from a cluster that uses the same names.
  */
 export function addRevocations(
-  current: Revocations,
-  saved: Revocations,
+  current: RevocationsByName,
+  saved: RevocationsByName,
   issuedAtMs: ReadonlyMap<string, number>,
-): { revoked: Revocations; added: string[]; skipped: string[] } {
+): { revoked: RevocationsByName; added: string[]; skipped: string[] } {
   const revoked = new Map(current);
   const added: string[] = [];
   const skipped: string[] = [];
-  for (const [name, revokedAtMs] of saved) {
-    // Skip a revocation that an equal or later one already covers.
-    if (revokedAtMs <= (revoked.get(name) ?? -Infinity)) continue;
-    const locksNobodyOut = revokedAtMs <= (issuedAtMs.get(name) ?? Infinity);
-    if (locksNobodyOut) {
-      revoked.set(name, revokedAtMs);
+  for (const [name, revocation] of saved) {
+    const old = current.get(name);
+    const merged = mergeRevocation(old, revocation);
+    if (isDeepStrictEqual(merged, old)) continue;
+    const notBeforeMs = issuedAtMs.get(name);
+    if (notBeforeMs === undefined || !rejects(merged, { notBeforeMs })) {
+      revoked.set(name, merged);
       added.push(name);
-    } else skipped.push(name);
+      continue;
+    }
+    skipped.push(name);
+    // If the certificate is newer than the revocation, the older ones can still be rejected.
+    const dated = mergeRevocation(old, { ...revocation, state: 'dated' });
+    if (!rejects(dated, { notBeforeMs })) revoked.set(name, dated);
   }
   return { revoked, added, skipped };
+}
+
+function mergeRevocation(current: Revocation | undefined, saved: Revocation): Revocation {
+  if (current === undefined) return saved;
+  if (current.state === 'readmitted') return saved.atMs > current.atMs ? saved : current;
+  const isRevoked = current.state === 'revoked' || saved.state === 'revoked';
+  return { state: isRevoked ? 'revoked' : 'dated', atMs: Math.max(current.atMs, saved.atMs) };
 }
 
 export function warnOfSkippedRevocations(names: readonly string[]): void {
   for (const name of names) {
     note(
-      `warning: the revocation of ${name} is not applied, because it could lock out a member or this command. If ${name} is down and has a newer certificate, start it and repeat this command. Otherwise, to make its old certificate invalid, run \`kvctl revoke ${name}\` and then give ${name} a new one.`,
+      `warning: the revocation of ${name} is not applied in full, because it could lock out a member or this command. Its old certificates are rejected only if ${name} is running with a newer one; if it is down, start it and repeat this command. Otherwise run \`kvctl revoke ${name}\` and \`kvctl readmit ${name}\` with another identity, and then give ${name} a new certificate.`,
     );
   }
 }
@@ -74,7 +122,7 @@ export function warnOfSkippedRevocations(names: readonly string[]): void {
 export function warnOfLockouts(names: readonly string[]): void {
   for (const name of names) {
     note(
-      `warning: the file revokes ${name}, which is a member or the identity of this command. It is locked out until it has a newer certificate.`,
+      `warning: the file revokes ${name}, which is a member or the identity of this command. It is locked out until it is readmitted and has a newer certificate.`,
     );
   }
 }

@@ -54,8 +54,8 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
           node: node.id,
           fails: true,
           sentence: `The connection between ${node.id} and ${peer.id} was refused: ${link.reason}.`,
-          advice: link.reason.includes(' was revoked at ')
-            ? 'If the revoked node should stay a member, give it a new certificate: kvctl cert renew NAME.'
+          advice: link.reason.includes(' was revoked ')
+            ? 'If the revoked node should stay a member, run kvctl readmit NAME, and then give it a new certificate: kvctl cert renew NAME.'
             : 'Compare their settings, releases and identities.',
         };
       } else if (link.state === 'connecting' && hasDifferentAddress(link) && !usesPortMapping) {

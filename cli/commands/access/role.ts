@@ -6,16 +6,15 @@
 import {
   ACCESS_KEY,
   accessToJson,
-  decodeAccess,
   decodeAccessIfValid,
   EMPTY_ACCESS,
   MAX_CALLS_PER_SECOND,
 } from '../../../src/core/access/access-record.js';
 import { BUILT_IN_ROLES, type RoleRules } from '../../../src/core/access/grant.js';
-import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
+import type { Revocation, RevocationsByName } from '../../../src/core/access/revocations.js';
 import { withKv } from '../../options/connection.js';
 import { notFoundError, usageError, type CommandFailure } from '../../output/failure.js';
-import { openInput, readEntireInput } from '../../input/input.js';
+import { readAccessFile } from '../../admin/access/access-file.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import { isJson, note, printRows, printView, writeData, type Column } from '../../output/output.js';
 import { changeAccess, decodeStoredAccess } from '../../admin/access/change-access.js';
@@ -35,9 +34,17 @@ const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
   { title: 'PER SECOND', align: 'right', cell: ([, { perSecond }]) => String(perSecond ?? '-') },
 ];
 
-const REVOKED_COLUMNS: readonly Column<readonly [string, number]>[] = [
-  { title: 'REVOKED', cell: ([name]) => name },
-  { title: 'IF VALID BEFORE', cell: ([, atMs]) => formatIsoTime(atMs) },
+const REJECTED_CERTIFICATES: Record<Revocation['state'], string> = {
+  revoked: 'all',
+  readmitted: 'issued earlier',
+  dated: 'valid earlier',
+};
+
+const REVOKED_COLUMNS: readonly Column<readonly [string, Revocation]>[] = [
+  { title: 'NAME', cell: ([name]) => name },
+  { title: 'STATE', cell: ([, { state }]) => state },
+  { title: 'AT', cell: ([, { atMs }]) => formatIsoTime(atMs) },
+  { title: 'REJECTED CERTIFICATES', cell: ([, { state }]) => REJECTED_CERTIFICATES[state] },
 ];
 
 export function roleCommand(): KvCommand {
@@ -201,13 +208,7 @@ function loadCommand(): KvCommand {
     .option('--replace-revocations', 'also remove revocations that are not in the file')
     .option('--spare-members', 'skip revocations that could lock out a member or this command')
     .run(async (settings, file: string, options: LoadOptions) => {
-      // The second argument of `readEntireInput` is the maximum size of the file.
-      const loaded = decodeAccess(
-        await readEntireInput(
-          openInput(file, /* missingInputMessage */ ''),
-          2 * DEFAULT_LIMITS.maxValueBytes,
-        ),
-      );
+      const loaded = await readAccessFile(file);
       // The names whose revocation could lock out a member or this command. `edit` finds them, and
       // the warning at the end lists them.
       let lockoutNames: readonly string[] = [];
@@ -219,15 +220,11 @@ function loadCommand(): KvCommand {
             (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
           // The certificates that must keep working: those of the members and of this command.
           const essentialCertificates = listEssentialCertificates(nodes, settings);
-          // A trial merge, to find the revocations that would reject one of those certificates.
-          lockoutNames = addRevocations(
-            currentRevocations,
-            loaded.revoked,
-            essentialCertificates,
-          ).skipped;
+          const spared = addRevocations(currentRevocations, loaded.revoked, essentialCertificates);
+          lockoutNames = spared.skipped;
           const revocationsToLoad = options.spareMembers
-            ? keepCurrentRevocations(lockoutNames, loaded.revoked, currentRevocations)
-            : new Map(loaded.revoked);
+            ? replaceEntries(loaded.revoked, lockoutNames, spared.revoked)
+            : loaded.revoked;
           if (options.replaceRevocations) return { ...loaded, revoked: revocationsToLoad };
           // Keep the current revocations, so that an old file cannot readmit a name that was
           // revoked later. The empty map means that no certificate is exempt from revocation.
@@ -243,17 +240,17 @@ function loadCommand(): KvCommand {
     });
 }
 
-/** Returns a copy of `loaded` in which each of `names` is revoked, or not, as in `current`. */
-function keepCurrentRevocations(
+/** Returns a copy of `loaded` in which each of `names` is revoked, or not, as in `source`. */
+function replaceEntries(
+  loaded: RevocationsByName,
   names: readonly string[],
-  loaded: ReadonlyMap<string, number>,
-  current: ReadonlyMap<string, number>,
-): Map<string, number> {
+  source: RevocationsByName,
+): RevocationsByName {
   const revocations = new Map(loaded);
   for (const name of names) {
-    const atMs = current.get(name);
-    if (atMs === undefined) revocations.delete(name);
-    else revocations.set(name, atMs);
+    const revocation = source.get(name);
+    if (revocation === undefined) revocations.delete(name);
+    else revocations.set(name, revocation);
   }
   return revocations;
 }

@@ -1,6 +1,5 @@
 // Computes how `kvctl restore` merges a backup's roles and certificate revocations into the
-// cluster's access record. A revocation rejects all certificates of a name that start before a
-// given time.
+// cluster's access record.
 
 import { isDeepStrictEqual } from 'node:util';
 import type { AccessRecord } from '../../../src/core/access/access-record.js';

@@ -1,6 +1,7 @@
 // The step of `kvctl restore` that restores custom roles and certificate revocations. A restore
 // only adds to the cluster's access record: it never changes a role or lifts a revocation.
 
+import { isDeepStrictEqual } from 'node:util';
 import { ACCESS_KEY, type AccessRecord } from '../../../src/core/access/access-record.js';
 import { BUILT_IN_ROLES } from '../../../src/core/access/grant.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -137,13 +138,13 @@ async function applyAccess(
     return resultWithoutRevocations('skipped');
   }
 
-  const { nodes, wallMs } = await fetchNodesAndTime(settings);
-  // A revocation rejects the certificates of a name that start before some time. The plan needs to
-  // know when the certificates of the members and of this command start, so that it revokes none of
-  // them.
+  const cluster = await fetchNodesAndTime(settings);
+  const { nodes } = cluster;
+  // The plan needs to know when the certificates of the members and of this command start, so that
+  // it revokes none of them.
   const issuedAtMs = listEssentialCertificates(nodes, settings);
   let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);
-  if (plan.addedRoles.length + plan.addedRevocations.length === 0)
+  if (isDeepStrictEqual(plan.record, decodeStoredAccess(current)))
     return reportPlan(plan, saved, isDryRun);
   // The nodes check this too, but a dry run sends them no write.
   if (!mayRestoreAccess(settings))
@@ -158,10 +159,10 @@ async function applyAccess(
     },
   };
   // Stores the result of `edit` by compare-and-set, and then waits for each node to enforce it.
-  const { version } = await storeAccess(kv, change, { nodes, wallMs });
+  const { version } = await storeAccess(kv, change, cluster, settings);
   await Promise.all(
     nodes.map(async (node) => {
-      const reason = await waitUntilInForce(node, version, settings, change);
+      const reason = await waitUntilInForce(node, version, settings);
       if (reason !== undefined)
         note(`warning: ${node.id} may not enforce the roles and revocations yet: ${reason}`);
     }),
@@ -175,8 +176,17 @@ function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): Ac
   const counts = formatAccessCounts(addedRoles.length, addedRevocations.length);
   if (addedRoles.length + addedRevocations.length === 0) note('no roles or revocations to add');
   else note(`${isDryRun ? 'would restore' : 'restored'} ${counts}`);
+  const readmitted = addedRevocations.filter(
+    (name) => plan.record.revoked.get(name)?.state === 'readmitted',
+  );
+  const revoked = addedRevocations.filter((name) => !readmitted.includes(name));
+  const verb = isDryRun ? 'would revoke' : 'revoked';
+  if (revoked.length > 0) note(`${verb}: ${formatRevokedNames(revoked)}`);
+  if (readmitted.length > 0)
+    note(
+      `${verb} the certificates from before the readmission of: ${formatRevokedNames(readmitted)}`,
+    );
   if (addedRevocations.length > 0) {
-    note(`${isDryRun ? 'would revoke' : 'revoked'}: ${formatRevokedNames(addedRevocations)}`);
     // `cas` is the plural of CA: the certificate authorities that the revocations were made for.
     if (saved.cas === undefined) {
       note(

@@ -70,8 +70,9 @@ function addLaterRevocations(first: SavedAccess, later: SavedAccess): SavedAcces
   const areCasKnown = withRevocations.every(({ cas }) => cas !== undefined);
   return {
     roles: first.roles,
-    // The union of both lists of revocations. The empty map means that no certificate is exempt.
-    revoked: addRevocations(first.revoked, later.revoked, new Map()).revoked,
+    // The union of both lists, in which the later backup's readmissions stand. The empty map means
+    // that no certificate is exempt.
+    revoked: addRevocations(later.revoked, first.revoked, new Map()).revoked,
     cas: areCasKnown ? [...(first.cas ?? []), ...(later.cas ?? [])] : undefined,
   };
 }

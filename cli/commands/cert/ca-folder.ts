@@ -7,7 +7,10 @@ import type { X509Certificate } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { mkdir, readdir, rename, writeFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import { Revocations } from '../../../src/core/access/revocations.js';
+import {
+  findRejectionReason,
+  type RevocationsByName,
+} from '../../../src/core/access/revocations.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { syncFolder } from '../../../src/io/sync-folder.js';
 import {
@@ -15,6 +18,7 @@ import {
   lifetimeMsOf,
   NODE_ROLE,
   parseValidity,
+  type CertificateHolder,
   type Validity,
 } from '../../../src/wire/tls/certificate.js';
 import { parsePem, type Identity } from '../../../src/wire/tls/identity.js';
@@ -45,16 +49,18 @@ export interface RenewalOptions {
   readonly validForMs?: number | undefined;
   /** A new member list to write to the files. */
   readonly members?: readonly Member[] | undefined;
+  /** The identity that the user has chosen to connect with. */
+  readonly identity?: IdentitySource | undefined;
   /**
-   * Fetches the time at which each name was revoked. `credentials` are the identities to connect
-   * with, admins first.
+   * Fetches the cluster's revocations, or returns undefined if it cannot. `credentials` are the
+   * identities to connect with, in order.
    */
   readonly fetchRevocations?:
-    ((credentials: IdentitySource[]) => Promise<ReadonlyMap<string, number>>) | undefined;
-  /**
-   * Is called for each identity that is not renewed because it is revoked or no longer a member.
-   */
-  readonly onSkip?: (name: string, reason: string) => void;
+    ((credentials: IdentitySource[]) => Promise<RevocationsByName | undefined>) | undefined;
+  /** Is called for each identity that is not renewed because it is no longer a member. */
+  readonly onFormerMember?: (name: string) => void;
+  /** Is called for each identity whose new certificate would be rejected too. */
+  readonly onRevoked?: (name: string, reason: string) => void;
 }
 
 /** The contents of `ca.pem`. */
@@ -179,7 +185,7 @@ export class CaFolder {
    * Gives identities a new key and certificate, and the CA a new certificate for the same key.
    * `which` selects the identities:
    *
-   * - A list of names: exactly those. Only this readmits a revoked name.
+   * - A list of names: exactly those.
    * - `all`: all except former members, and names that are known to be revoked.
    * - `due`: like `all`, but only those in the last third of their lifetime.
    */
@@ -195,10 +201,13 @@ export class CaFolder {
       which === 'due'
         ? loadedIdentities.filter(({ identity }) => isDue(identity))
         : loadedIdentities;
-    const chosen =
-      explicitNames === undefined
-        ? await this.#filterRenewable(candidates, loadedIdentities, renewal)
-        : loadedIdentities;
+    const revocations = candidates.length > 0 ? await this.#fetchRevocations(renewal) : undefined;
+    // Named identities are renewed regardless, but the user must learn that they are revoked.
+    const renewable = this.#filterRenewable(candidates, revocations, {
+      ...renewal,
+      ...(explicitNames && { onFormerMember() {} }),
+    });
+    const chosen = explicitNames === undefined ? renewable : candidates;
     if (chosen.length === 0 && members === undefined) return [];
     await this.#checkReplaceable(chosen);
     const { cluster, authorities } = this.state;
@@ -208,7 +217,7 @@ export class CaFolder {
     );
     this.state = { ...this.state, authorities: await Promise.all(renewed) };
     await this.#saveCa();
-    return this.#reissue(chosen, validForMs, { readmits: explicitNames !== undefined });
+    return this.#reissue(chosen, validForMs, revocations);
   }
 
   /**
@@ -224,7 +233,8 @@ export class CaFolder {
     renewal: RenewalOptions = {},
   ): Promise<{ readonly run: number; readonly issued: IssuedFile[] }> {
     const loadedIdentities = await this.#loadIdentities();
-    const identities = await this.#filterRenewable(loadedIdentities, loadedIdentities, renewal);
+    const revocations = await this.#fetchRevocations(renewal);
+    const identities = this.#filterRenewable(loadedIdentities, revocations, renewal);
     await this.#checkReplaceable(identities);
     const { cluster, authorities, rotationRuns } = this.state;
     // The first run creates the new CA.
@@ -240,7 +250,7 @@ export class CaFolder {
     this.state = isLastRun
       ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
       : { ...this.state, rotationRuns: run };
-    const issued = await this.#reissue(identities, renewal.validForMs, { readmits: false });
+    const issued = await this.#reissue(identities, renewal.validForMs, revocations);
     // Move skipped identities away, because a file signed by the old CA would make every later
     // renewal fail.
     const skipped = isLastRun ? loadedIdentities.filter((one) => !identities.includes(one)) : [];
@@ -280,26 +290,48 @@ export class CaFolder {
    * Returns `candidates` without former members, and without the names that are known to be
    * revoked, whose new certificates would be useless.
    */
-  async #filterRenewable(
+  #filterRenewable(
     candidates: readonly IdentitySource[],
-    all: readonly IdentitySource[],
-    { fetchRevocations, onSkip }: RenewalOptions,
-  ): Promise<IdentitySource[]> {
-    const revocations = new Revocations();
-    const credentials = ['admin', NODE_ROLE].flatMap((role) =>
-      all.filter(({ identity }) => identity.holder.role === role),
-    );
-    if (fetchRevocations !== undefined && candidates.length > 0)
-      revocations.replace(await fetchRevocations(credentials));
+    revocations: RevocationsByName = new Map(),
+    { onRevoked, onFormerMember }: RenewalOptions,
+  ): IdentitySource[] {
     return candidates.filter(({ identity: { holder } }) => {
-      const hasLeft =
-        holder.role === NODE_ROLE && !this.members.some(({ id }) => id === holder.name);
-      const reason =
-        revocations.findRejectionReason(holder) ??
-        (hasLeft ? 'it is not in the member list' : undefined);
-      if (reason !== undefined) onSkip?.(holder.name, reason);
-      return reason === undefined;
+      const { name, role } = holder;
+      const reason = findLastingRejection(revocations, holder);
+      const hasLeft = role === NODE_ROLE && !this.members.some(({ id }) => id === name);
+      if (reason !== undefined) onRevoked?.(name, reason);
+      else if (hasLeft) onFormerMember?.(name);
+      return reason === undefined && !hasLeft;
     });
+  }
+
+  /**
+   * Connects as the chosen identity, or else as one of the folder's admins or nodes. Only identities
+   * of this CA are used, because another cluster's revocations say nothing about this one.
+   */
+  async #fetchRevocations({
+    identity,
+    fetchRevocations,
+  }: RenewalOptions): Promise<RevocationsByName | undefined> {
+    if (fetchRevocations === undefined) return undefined;
+    const own = (await this.listNames()).flatMap((name) => {
+      try {
+        return this.#loadIdentity(name);
+      } catch {
+        // An invalid file must not prevent the renewal of others by name.
+        return [];
+      }
+    });
+    return fetchRevocations([
+      ...(identity !== undefined && this.#hasSigned(identity.identity) ? [identity] : []),
+      ...['admin', NODE_ROLE].flatMap((role) =>
+        own.filter((source) => source.identity.holder.role === role),
+      ),
+    ]);
+  }
+
+  #hasSigned({ certificate }: Identity): boolean {
+    return this.state.authorities.some((ca) => isSignedBy(certificate, ca.certificate));
   }
 
   /** Reads and checks all identities first, so that a bad file leaves the folder unchanged. */
@@ -311,9 +343,7 @@ export class CaFolder {
     const source = new IdentitySource(this.#fileOf(name));
     const { identity, label } = source;
     // Without this check, anyone who can put a file into the folder could get it signed.
-    const isSignedByThisCa = this.state.authorities.some(({ certificate }) =>
-      isSignedBy(identity.certificate, certificate),
-    );
+    const isSignedByThisCa = this.#hasSigned(identity);
     if (isSignedByThisCa && identity.holder.name === name) return source;
     throw usageError(
       isSignedByThisCa
@@ -324,21 +354,21 @@ export class CaFolder {
   }
 
   /**
-   * Writes a new key and certificate for each identity. A revocation rejects the certificates that
-   * start before it, so a certificate that starts now would readmit a revoked name. Unless
-   * `readmits` is set, the new certificate therefore keeps the start of the old one. A renewal is
-   * then safe even if the revocations could not be fetched.
+   * Writes a new key and certificate for each identity. A certificate that starts now would escape
+   * a dated revocation, so it keeps the start of the old one unless `revocations` rule that out.
    */
   async #reissue(
     identities: readonly IdentitySource[],
     validForMs: number | undefined,
-    { readmits }: { readonly readmits: boolean },
+    revocations: RevocationsByName | undefined,
   ): Promise<IssuedFile[]> {
     const issued: IssuedFile[] = [];
     for (const { identity } of identities) {
       const { holder } = identity;
       const fresh = validityFromNow(validForMs ?? lifetimeMsOf(holder));
-      const validity = readmits ? fresh : backdate(fresh, holder.notBeforeMs);
+      const mayStartNow =
+        revocations !== undefined && findLastingRejection(revocations, holder) === undefined;
+      const validity = mayStartNow ? fresh : backdate(fresh, holder.notBeforeMs);
       issued.push(await this.#issueIdentity(holder.name, holder.role, validity));
     }
     return issued;
@@ -389,6 +419,15 @@ export class CaFolder {
   }
 }
 
+/** Returns why a certificate is rejected, unless its name only needs a new one. */
+function findLastingRejection(
+  revocations: RevocationsByName,
+  holder: CertificateHolder,
+): string | undefined {
+  if (revocations.get(holder.name)?.state === 'readmitted') return undefined;
+  return findRejectionReason(revocations, holder);
+}
+
 export function formatPem(
   { key, certificate }: CertifiedKey,
   trusted: readonly X509Certificate[] = [],
@@ -418,8 +457,8 @@ function formatMemberList(members: readonly Member[]): string {
 }
 
 /**
- * Returns a period that starts now. The start is not moved back to allow for slow clocks, because a
- * certificate that readmits a name must not start before the name's revocation.
+ * Returns a period that starts now. The start is not moved back to allow for slow clocks, because the
+ * certificate of a readmitted name must not start before the readmission.
  */
 function validityFromNow(validForMs = IDENTITY_VALIDITY_MS): Validity {
   const notBeforeMs = Math.floor(Date.now() / 1_000) * 1_000;

@@ -83,8 +83,8 @@ export function issueCertificate(
         ...uris.map((value) => ({ type: 'url', value }) as const),
         ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
       ]),
-      // A renewed certificate keeps its old start, so that a revocation still applies to it. The
-      // extension "private key usage period" records the time of renewal.
+      // If a certificate keeps the start of its predecessor, the extension "private key usage
+      // period" records the time of renewal.
       ...(renewedAtMs === undefined
         ? []
         : [

@@ -4,6 +4,7 @@
 
 import { Option } from 'commander';
 import type { Member } from '../../../src/core/cluster/placement.js';
+import { readAccessFile } from '../../admin/access/access-file.js';
 import { usageError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import { parseSetting } from '../../../src/node/settings.js';
@@ -30,6 +31,7 @@ type RenewOptions = IssueOptions & {
   all?: true;
   newCa?: true;
   offline?: true;
+  revocations?: string;
   members?: string;
   address?: string;
 };
@@ -56,12 +58,21 @@ export function certRenewCommand(): KvCommand {
       '--address <address>',
       'new address, when renewing a single node: HOST:PORT/ZONE (/ZONE is optional)',
     )
-    .option('--offline', 'do not ask the cluster which names to skip as revoked')
+    .option('--offline', 'do not ask the cluster for its revocations')
+    .addOption(
+      new Option(
+        '--revocations <file>',
+        'take the revocations from the current output of kvctl role -o json; - for standard input',
+      ).conflicts('offline'),
+    )
     .addOption(validForOption('unchanged'))
     .details(
       `
-Revoked names and nodes that are not members are skipped unless you name them. Naming a revoked
-identity restores its access. No other renewal does, even if it cannot ask the cluster.`,
+Revoked names and nodes that are not members are skipped unless you name them. No renewal
+restores the access of a revoked name: run \`kvctl readmit\` first.
+
+A new certificate starts now. If the revocations are unknown, as with --offline, it keeps the start
+of the old one instead, because a later start would escape a revocation made by release 0.11.0.`,
     )
     .action(async (names: string[], options: RenewOptions, command: KvCommand) => {
       if (names.length > 0 && (options.all ?? options.newCa)) {
@@ -71,20 +82,24 @@ identity restores its access. No other renewal does, even if it cannot ask the c
       }
       const folder = (await loadCaFolder()).open(options.in);
       const members = parseNewMembers(folder.members, names, options);
-      // Unless the user gave endpoints, the revocations are fetched from the members that the
-      // identity files list.
-      const hasEndpoints = command.getOptionValueSourceWithGlobals('endpoints') !== 'default';
       let isAnySkipped = false;
       const renewal: RenewalOptions = {
         validForMs: options.validFor,
         members,
-        fetchRevocations: options.offline
-          ? undefined
-          : (credentials) => fetchRevokedNames(resolveSettings(command), credentials, hasEndpoints),
-        onSkip(name, reason) {
+        ...(await chooseRevocationSource(options, command)),
+        onFormerMember(name) {
           isAnySkipped = true;
           note(
-            `skipped ${name}: ${reason}. Delete its file, or restore its access with: kvctl cert renew ${name} --in ${options.in}`,
+            `skipped ${name}: it is not in the member list. Delete its file, or renew it with: kvctl cert renew ${name} --in ${options.in}`,
+          );
+        },
+        onRevoked(name, reason) {
+          isAnySkipped = true;
+          const remedy = `kvctl readmit ${name}, and then kvctl cert renew ${name} --in ${options.in}`;
+          note(
+            names.length > 0
+              ? `warning: ${reason}. The new file is rejected too. To restore its access, run ${remedy}`
+              : `skipped ${name}: ${reason}. Delete its file, or restore its access: run ${remedy}`,
           );
         },
       };
@@ -107,6 +122,25 @@ identity restores its access. No other renewal does, even if it cannot ask the c
           'No identity is in the last third of its lifetime. To renew sooner, specify names or --all.',
         );
     });
+}
+
+async function chooseRevocationSource(
+  { offline, revocations: file }: RenewOptions,
+  command: KvCommand,
+): Promise<Pick<RenewalOptions, 'identity' | 'fetchRevocations'>> {
+  if (offline) return {};
+  if (file !== undefined) {
+    const { revoked } = await readAccessFile(file);
+    return { fetchRevocations: async () => revoked };
+  }
+  const settings = resolveSettings(command);
+  // Unless the user gave endpoints, the revocations are fetched from the members that the identity
+  // files list.
+  const hasEndpoints = command.getOptionValueSourceWithGlobals('endpoints') !== 'default';
+  return {
+    identity: settings.identity,
+    fetchRevocations: (credentials) => fetchRevokedNames(settings, credentials, hasEndpoints),
+  };
 }
 
 /**

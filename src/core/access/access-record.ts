@@ -4,6 +4,8 @@
 import { invalidArgument } from '../errors.js';
 import { reservedKey } from '../reserved-keys.js';
 import { BUILT_IN_ROLES, type RoleRules } from './grant.js';
+import type { Revocation, RevocationsByName } from './revocations.js';
+import { fromStoredTimes, toStoredTimes } from './stored-revocations.js';
 
 export const ACCESS_KEY = reservedKey('access');
 
@@ -22,11 +24,8 @@ const NAME_PATTERN = /^[\w.-]{1,64}$/;
  */
 export interface AccessRecord {
   readonly roles: ReadonlyMap<string, RoleRules>;
-  /**
-   * The revocation time of each identity name, in Unix milliseconds. Certificates for that name
-   * that start earlier are rejected.
-   */
-  readonly revoked: ReadonlyMap<string, number>;
+  /** Every identity name that has been revoked, even if it was readmitted since. */
+  readonly revoked: RevocationsByName;
 }
 
 export const EMPTY_ACCESS: AccessRecord = { roles: new Map(), revoked: new Map() };
@@ -35,7 +34,9 @@ export function accessToJson({ roles, revoked }: AccessRecord): object {
   return {
     format: FORMAT,
     roles: Object.fromEntries(roles),
-    revoked: Object.fromEntries([...revoked].map(([name, atMs]) => [name, formatTime(atMs)])),
+    revoked: Object.fromEntries(
+      [...toStoredTimes(revoked)].map(([name, atMs]) => [name, formatTime(atMs)]),
+    ),
   };
 }
 
@@ -59,7 +60,7 @@ export function decodeAccess(bytes: Uint8Array): AccessRecord {
   if (format !== FORMAT) throw invalidArgument('format', `must be ${FORMAT}`);
   const record = {
     roles: parseNamedEntries('roles', roles, MAX_ROLES, parseRules),
-    revoked: parseNamedEntries('revoked', revoked, MAX_REVOKED, parseTime),
+    revoked: fromStoredTimes(parseNamedEntries('revoked', revoked, MAX_REVOKED, parseTime)),
   };
   for (const name of BUILT_IN_ROLES.keys()) {
     if (record.roles.has(name)) {
@@ -118,18 +119,27 @@ export function describeChanges(before: AccessRecord, after: AccessRecord): stri
     if (!after.roles.has(name)) changes.push(`deleted role ${name}`);
   }
   changes.push(...listRemovedRules(before, after).map(describeRemoval));
-  for (const [name, atMs] of after.revoked) {
-    const oldMs = before.revoked.get(name) ?? -Infinity;
-    if (atMs > oldMs) changes.push(`revoked ${name} at ${formatTime(atMs)}`);
-    else if (atMs < oldMs)
-      changes.push(
-        `moved the revocation of ${name} back from ${formatTime(oldMs)} to ${formatTime(atMs)}`,
-      );
-  }
+  for (const [name, revocation] of after.revoked)
+    changes.push(...describeRevocation(name, before.revoked.get(name), revocation));
   for (const name of before.revoked.keys()) {
     if (!after.revoked.has(name)) changes.push(`lifted the revocation of ${name}`);
   }
   return changes;
+}
+
+function describeRevocation(
+  name: string,
+  old: Revocation | undefined,
+  { state, atMs }: Revocation,
+): string[] {
+  if (old?.state === state && old.atMs === atMs) return [];
+  const at = formatTime(atMs);
+  if (state === 'revoked') return [`revoked ${name} at ${at}`];
+  if (old?.state === 'revoked' && state === 'dated')
+    return [`limited the revocation of ${name} to certificates from before ${at}`];
+  if (old !== undefined && atMs < old.atMs)
+    return [`moved the revocation of ${name} back from ${formatTime(old.atMs)} to ${at}`];
+  return [`${state === 'dated' ? 'revoked' : 'readmitted'} ${name} at ${at}`];
 }
 
 function describeRemoval({ role, read, write, perSecond }: RemovedRules): string {

@@ -8,6 +8,8 @@ export interface Principal {
   readonly serial: string;
   /** The start of the certificate's validity period, in Unix milliseconds. */
   readonly notBeforeMs: number;
+  /** When the certificate was issued, if a renewal has kept the start of its predecessor. */
+  readonly renewedAtMs?: number;
 }
 
 /** The remote end of a connection. */

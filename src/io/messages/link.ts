@@ -3,6 +3,7 @@
 //
 // A *feature* is a named capability that nodes of older releases may lack.
 
+import { READMISSION_FEATURE } from '../../core/access/revocations.js';
 import { KEY_GROUPS_FEATURE } from '../../core/cluster/key-groups.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
@@ -95,6 +96,7 @@ export const KNOWN_FEATURES: readonly string[] = [
   'guarded-accepts',
   STAGED_COMMITS_FEATURE,
   KEY_GROUPS_FEATURE,
+  READMISSION_FEATURE,
 ];
 
 /**

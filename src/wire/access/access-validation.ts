@@ -33,12 +33,11 @@ export function checkAccessChange(
   }
   const before = expect.kind === 'value' ? decodeAccessIfValid(expect.value) : undefined;
   const after = decodeAccess(fields.value);
-  for (const [name, revokedAtMs] of after.revoked) {
-    // A revocation rejects the name's certificates whose validity begins before `revokedAtMs`. A
-    // time in the future would therefore reject even new certificates until then. A time that is
-    // already stored is accepted, or it would block every other change.
-    if (revokedAtMs - wallMs > maxDriftMs && revokedAtMs !== before?.revoked.get(name)) {
-      const aheadText = `is ${revokedAtMs - wallMs} ms ahead of the clock of the node`;
+  for (const [name, { atMs }] of after.revoked) {
+    // A time in the future would reject even the new certificates of a readmitted name until then.
+    // A time that is already stored is accepted, or it would block every other change.
+    if (atMs - wallMs > maxDriftMs && atMs !== before?.revoked.get(name)?.atMs) {
+      const aheadText = `is ${atMs - wallMs} ms ahead of the clock of the node`;
       throw invalidArgument(`revoked.${name}`, `${aheadText}, the limit is ${maxDriftMs}`);
     }
   }

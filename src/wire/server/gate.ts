@@ -167,8 +167,8 @@ export class Gate<Services> {
     if (sender.principal === undefined) return { from, principal: undefined };
     const forbidden = this.#createGuard(sender).checkMethod('Cluster.Forward for others', 'node');
     if (forbidden !== undefined) throw forbidden;
-    const { role, name, serial, notBeforeMs } = claimed as v1.ForwardedCaller;
-    const principal = { role, name, serial, notBeforeMs };
+    const { role, name, serial, notBeforeMs, renewedAtMs } = claimed as v1.ForwardedCaller;
+    const principal = { role, name, serial, notBeforeMs, renewedAtMs };
     // The forwarding node may not have read a revocation yet.
     const revocationReason = this.options.access?.revocations.findRejectionReason(principal);
     if (revocationReason === undefined) return { from, principal };

@@ -11,8 +11,8 @@ export interface Validity {
   readonly notBeforeMs: number;
   readonly notAfterMs: number;
   /**
-   * When a renewed certificate was issued. Such a certificate keeps the `notBeforeMs` of its
-   * predecessor, so that a revocation of the predecessor also applies to it.
+   * When the certificate was issued, if it keeps the `notBeforeMs` of its predecessor, so that a
+   * dated revocation of the predecessor also applies to it.
    */
   readonly renewedAtMs?: number;
 }

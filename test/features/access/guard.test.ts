@@ -71,7 +71,7 @@ test('a call that comes after the revocation is refused, even if its connection 
   const guard = guardOf('admin', () => rolesThatRead(''));
   expect(guard.checkKey('get', text('a'), 'read')).toBeUndefined();
   // Revokes the certificates of `shop` from before the time 1. The caller's is from the time 0.
-  guard.access?.revocations.replace(new Map([['shop', 1]]));
+  guard.access?.revocations.replace(new Map([['shop', { state: 'dated', atMs: 1 }]]));
   expect(guard.checkKey('get', text('a'), 'read')?.code).toBe('UNAUTHENTICATED');
 });
 

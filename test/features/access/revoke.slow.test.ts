@@ -2,7 +2,9 @@ import { rmSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
-import { kvctl } from '../../support/kvctl.js';
+import { kvctl, kvctlOk } from '../../support/kvctl.js';
+import { codeOf } from '../../support/set-access.js';
+import { askAs } from '../../support/unary-calls.js';
 
 test('revoke warns of an unknown name, but not of a removed member, even after the others have restarted', async () => {
   await using cluster = await InProcessCluster.start(3, { tls: true });
@@ -28,4 +30,38 @@ test('revoke warns of an unknown name, but not of a removed member, even after t
   });
   // A typo for n3.
   expect((await run('revoke n33')).stderr).toContain('check the name');
+});
+
+test('members can be revoked only while the others are a quorum, and return after a readmission', async () => {
+  await using cluster = await InProcessCluster.start(3, { tls: true });
+  const admin = cluster.write('boss', await cluster.ca.identity('admin', 'boss'));
+  const run = (words: string) =>
+    kvctl(`--identity ${admin} --timeout 20s ${words}`, { endpoints: cluster.endpoints });
+  expect((await run('revoke n3')).code).toBe(0);
+  expect(await run('revoke n2')).toMatchObject({
+    code: 1,
+    stderr: expect.stringContaining('would have no quorum'),
+  });
+  expect((await run('readmit n3')).code).toBe(0);
+  cluster.write('n3', await cluster.ca.identity('node', 'n3', { notBeforeMs: Date.now() }));
+  await cluster.node('n3').start();
+  await cluster.ready();
+  expect((await run('put a 1 --consistency ALL')).code).toBe(0);
+});
+
+test('a backdated certificate of a readmitted name also works through another node', async () => {
+  await using cluster = await InProcessCluster.start(2, { tls: true });
+  const { endpoints } = cluster;
+  for (const command of ['revoke', 'readmit'])
+    await kvctlOk(`--identity ${cluster.fileOf('n1')} --timeout 20s ${command} shop`, {
+      endpoints,
+    });
+  const statusAs = async (dates: object) =>
+    codeOf(
+      askAs(await cluster.ca.identity('reader', 'shop', dates), `${endpoints[0]}/n2`, (node) =>
+        node.status(),
+      ),
+    );
+  expect(await statusAs({})).toBe('UNAUTHENTICATED');
+  expect(await statusAs({ renewedAtMs: Date.now() })).toBe('ok');
 });

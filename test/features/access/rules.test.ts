@@ -20,6 +20,7 @@ const many = (count: number, value: unknown) =>
   Object.fromEntries(Array.from({ length: count }, (_, i) => [`n${i}`, value]));
 /** The single role `a`, with this rate limit. */
 const limitedTo = (perSecond: number) => decode({ roles: { a: { perSecond } } }).roles;
+const STATES = ['revoked', 'readmitted', 'dated'] as const;
 const TIME = '2026-12-18T15:00:00Z';
 
 test('only keys under the whole prefix of the store are reserved', () => {
@@ -58,7 +59,9 @@ test('a record survives encoding, also with names that objects inherit', () => {
   const names = ['__proto__', 'constructor', 'shop'];
   const record = {
     roles: new Map(names.map((name) => [name, { read: ['é/😀'], write: [''], perSecond: 5 }])),
-    revoked: new Map(names.map((name, i) => [name, 1_700_000_000_000 + i])),
+    revoked: new Map(
+      names.map((name, i) => [name, { state: STATES[i % 3]!, atMs: 1_700_000_000_000 + i }]),
+    ),
   };
   expect(decodeAccess(encodeAccess(record))).toEqual(record);
 });
@@ -121,7 +124,7 @@ test('a replaced rate limit and a shortened revocation are described with their 
 test('a revocation refuses the earlier certificates of its name only', () => {
   const revocations = new Revocations();
   // Revokes the certificates from before 2 s. A rejection names that time and the certificate's.
-  revocations.replace(new Map([['shop', 2_000]]));
+  revocations.replace(new Map([['shop', { state: 'dated', atMs: 2_000 }]]));
   expect(revocations.findRejectionReason({ name: 'shop', notBeforeMs: 1_000 })).toMatch(
     /:02\.000Z.*:01\.000Z/,
   );
@@ -139,4 +142,41 @@ test('at twice its rate for 5 s a role gets its rate and one burst, however ofte
   // 100 per second for 5 s, and a burst of 100.
   expect(allowed).toBe(600);
   expect(buildRoles(limitedTo(7), roles).get('a')?.rate?.perSecond).toBe(7);
+});
+
+test.each([
+  ['revoked', [true, true, true]],
+  ['readmitted', [true, false, false]],
+  ['dated', [true, true, false]],
+] as const)('the state %s decides on old, backdated and new certificates', (state, expected) => {
+  const revocations = new Revocations();
+  revocations.replace(new Map([['shop', { state, atMs: 2_000 }]]));
+  const certificates = [
+    { notBeforeMs: 1_000 },
+    { notBeforeMs: 1_000, renewedAtMs: 2_000 },
+    { notBeforeMs: 2_000 },
+  ];
+  expect(
+    certificates.map((dates) => !!revocations.findRejectionReason({ name: 'shop', ...dates })),
+  ).toEqual(expected);
+});
+
+test('the stored form of revocations never changes', () => {
+  const stored = {
+    a: '6026-12-18T15:00:00.000Z',
+    b: '2026-12-18T15:00:00.000Z',
+    'readmitted.3e23e8160039594a33894f6564e1b134': '2026-12-18T15:00:00.000Z',
+    c: '2026-12-18T15:00:00.000Z',
+  };
+  const atMs = Date.UTC(2026, 11, 18, 15);
+  const record = decode({ revoked: stored });
+  expect(Object.fromEntries(record.revoked)).toEqual({
+    a: { state: 'revoked', atMs },
+    b: { state: 'readmitted', atMs },
+    c: { state: 'dated', atMs },
+  });
+  expect(JSON.parse(Buffer.from(encodeAccess(record)).toString()).revoked).toEqual(stored);
+  // Release 0.11.0 revokes `b` again.
+  const again = decode({ revoked: { ...stored, b: '2026-12-19T15:00:00.000Z' } });
+  expect(again.revoked.get('b')?.state).toBe('dated');
 });

@@ -1,11 +1,10 @@
 // `planAccessRestore` merges the roles and revocations of a backup (`saved`) into those of the
-// cluster (`current`). A revocation rejects a name's certificates from before its time.
-// `issuedAtMs` has the start of each certificate that must stay valid, so a revocation after that
-// start is skipped.
+// cluster (`current`). `issuedAtMs` has the start of each certificate that must stay valid.
 
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { planAccessRestore } from '../../../cli/commands/backup/access-plan.js';
+import { rejects, type Revocation } from '../../../src/core/access/revocations.js';
 
 // Few names and few times, so that the current and the saved record often overlap.
 const byName = <T>(values: fc.Arbitrary<T>) =>
@@ -14,9 +13,14 @@ const byName = <T>(values: fc.Arbitrary<T>) =>
     .map((entries) => new Map(entries));
 const times = byName(fc.nat(3));
 const rules = fc.subarray(['x/', 'y/']).map((write) => ({ read: [], write }));
-const records = fc.record({ roles: byName(rules), revoked: times });
+const states = fc.constantFrom('revoked', 'readmitted', 'dated');
+const revocations = byName(fc.record({ state: states, atMs: fc.nat(3) }));
+const records = fc.record({ roles: byName(rules), revoked: revocations });
 
-test('a restore adds what the cluster lacks, and never changes a role or lifts a revocation', () =>
+const isRejected = (revocation: Revocation | undefined, notBeforeMs: number) =>
+  revocation !== undefined && rejects(revocation, { notBeforeMs });
+
+test('a restore adds what the cluster lacks, and undoes no role, revocation or later readmission', () =>
   fc.assert(
     fc.property(records, records, times, (current, saved, issuedAtMs) => {
       const { record, conflictingRoles, skippedRevocations } = planAccessRestore(
@@ -29,16 +33,29 @@ test('a restore adds what the cluster lacks, and never changes a role or lifts a
         expect(conflictingRoles.includes(name)).toBe(
           record.roles.get(name)?.write.join() !== write.join(),
         );
-      for (const [name, atMs] of current.revoked)
-        expect(record.revoked.get(name)).toBeGreaterThanOrEqual(atMs);
-      for (const [name, atMs] of saved.revoked) {
-        const isNew = atMs > (current.revoked.get(name) ?? -1);
-        const locksOut = atMs > (issuedAtMs.get(name) ?? Infinity);
-        expect(skippedRevocations.includes(name)).toBe(isNew && locksOut);
-        expect(record.revoked.get(name)).toBe(
-          isNew && !locksOut ? atMs : current.revoked.get(name),
-        );
+      for (const name of new Set([...current.revoked.keys(), ...saved.revoked.keys()])) {
+        const [before, backup, after] = [current, saved, record].map((r) => r.revoked.get(name));
+        const isOutdated = before?.state === 'readmitted' && before.atMs >= (backup?.atMs ?? 0);
+        if (isOutdated) expect(after).toEqual(before);
+        for (let startMs = 0; startMs <= 4; startMs++) {
+          const wasRejected = isRejected(before, startMs);
+          const isInBackup = !isOutdated && isRejected(backup, startMs);
+          if (startMs === issuedAtMs.get(name))
+            expect(isRejected(after, startMs)).toBe(wasRejected);
+          else if (!skippedRevocations.includes(name))
+            expect(isRejected(after, startMs)).toBe(wasRejected || isInBackup);
+          else if (wasRejected) expect(isRejected(after, startMs)).toBe(true);
+        }
+        if (skippedRevocations.includes(name)) expect(issuedAtMs.has(name)).toBe(true);
       }
     }),
-    { seed: 24, numRuns: 300 },
+    { seed: 24, numRuns: 2_000 },
   ));
+
+test("a member's revoked name still loses the certificates from before its revocation", () => {
+  const empty = { roles: new Map(), revoked: new Map() };
+  const saved = { ...empty, revoked: new Map([['n1', { state: 'revoked', atMs: 2 } as const]]) };
+  const plan = planAccessRestore(empty, saved, new Map([['n1', 3]]));
+  expect(plan.record.revoked.get('n1')).toEqual({ state: 'dated', atMs: 2 });
+  expect(plan.skippedRevocations).toEqual(['n1']);
+});

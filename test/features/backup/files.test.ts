@@ -24,7 +24,10 @@ import { toLatin1 } from '../../../src/core/bytes.js';
 type State = Record<string, string>;
 
 const START_MS = Date.parse('2026-01-01T00:00:00.500Z');
-const ACCESS = { roles: new Map(), revoked: new Map([['former', START_MS]]) };
+const ACCESS = {
+  roles: new Map(),
+  revoked: new Map([['former', { state: 'dated', atMs: START_MS } as const]]),
+};
 const SEEDED = { seed: 24, numRuns: 100 };
 
 /**

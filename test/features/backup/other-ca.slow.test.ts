@@ -153,8 +153,9 @@ test('neither a restore nor role load --spare-members locks out a member that is
   writeFileSync(cluster.fileOf('stolen'), stolen);
   await kvctlOk('revoke n3', optionsOf(cluster));
   await eventually('doctor says what to do', async () =>
-    (await kvctl('doctor', optionsOf(cluster))).stdout.includes('give it a new certificate'),
+    (await kvctl('doctor', optionsOf(cluster))).stdout.includes('kvctl readmit NAME'),
   );
+  await kvctlOk('readmit n3', optionsOf(cluster));
   cluster.write('n3', await production.identity('node', 'n3', { notBeforeMs: Date.now() }));
   await cluster.node('n3').start();
   await cluster.ready();

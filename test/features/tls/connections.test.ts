@@ -72,11 +72,10 @@ describe('an open connection', () => {
   });
 
   test('of a revoked name is destroyed at once, whichever side has opened it', () => {
-    const { time, revocations, connections, events, open } = openConnections();
+    const { revocations, connections, events, open } = openConnections();
     for (const name of ['n2', 'n3'])
       for (const outgoing of [true, false]) open('node', name, 1_000, outgoing);
-    // Revokes the certificates of n3 that were issued until now.
-    revocations.replace(new Map([['n3', time.clock.wallMs() + 1]]));
+    revocations.replace(new Map([['n3', { state: 'revoked', atMs: 0 }]]));
     connections.destroyRevoked();
     expect(events).toEqual(['destroy n3', 'destroy n3']);
   });

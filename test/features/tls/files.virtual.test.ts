@@ -124,19 +124,22 @@ describe('the folder of a CA', () => {
     }
   });
 
+  // Revokes the certificates of `admin` from before tomorrow, as release 0.11.0 would.
+  const dated = new Map([['admin', { state: 'dated', atMs: Date.now() + DAY_MS } as const]]);
+
   test.each<[string, (folder: CaFolder) => Promise<unknown>]>([
     ['what is due', (folder) => folder.renew('due')],
     ['all', (folder) => folder.renew('all', { validForMs: DAY_MS })],
     ['the member list', (folder) => folder.renew('all', { members: MEMBERS.slice(1) })],
     ['the CA', (folder) => folder.replaceCa()],
+    ['it by name', (folder) => folder.renew(['admin'])],
     [
-      'from a cluster that has lost its revocations',
-      (folder) => folder.renew('all', { fetchRevocations: async () => new Map() }),
+      'it by name, and knows the revocations',
+      (folder) => folder.renew(['admin'], { fetchRevocations: async () => dated }),
     ],
-  ])('readmits no revoked name when it renews %s, unless it is named', async (_, renew) => {
+  ])('readmits no revoked name when it renews %s', async (_, renew) => {
     const revocations = new Revocations();
-    // Revokes the certificates of `admin` that were issued until now.
-    revocations.replace(new Map([['admin', Date.now() + 1]]));
+    revocations.replace(dated);
     const now = vi.spyOn(Date, 'now');
     for (let run = 0; run < 3; run++) {
       const before = read('admin').holder;
@@ -146,8 +149,16 @@ describe('the folder of a CA', () => {
       expect(holder.serial).not.toBe(before.serial);
       expect(revocations.findRejectionReason(holder)).toContain('admin was revoked');
     }
-    await CaFolder.open(prod).renew(['admin']);
-    expect(revocations.findRejectionReason(read('admin').holder)).toBeUndefined();
+  });
+
+  test('does not lengthen the validity period, if it knows the revocations', async () => {
+    const now = vi.spyOn(Date, 'now');
+    for (const fetchRevocations of [undefined, async () => dated, async () => dated]) {
+      now.mockReturnValue(Date.now() + 300 * DAY_MS);
+      await CaFolder.open(prod).renew('due', { fetchRevocations });
+      const { notBeforeMs, notAfterMs } = read('n1').holder;
+      expect(Math.round((notAfterMs - notBeforeMs) / DAY_MS)).toBe(fetchRevocations ? 398 : 698);
+    }
   });
 
   test('renews a certificate that a wrong clock had dated in the future so that it is valid at once', async () => {

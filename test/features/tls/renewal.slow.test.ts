@@ -52,7 +52,7 @@ test('a node is certified for a new address, and keeps its zone', async () => {
   const refused = await inFolder(`cert renew admin --address ${addresses[0]} --in prod`);
   expect(refused.code).not.toBe(0);
   expect(refused.stderr).toContain('members n1');
-  await succeeds(`cert renew n1 --address ${addresses[0]} --in prod`);
+  await succeeds(`cert renew n1 --address ${addresses[0]} --offline --in prod`);
   expect(read('n1')).toMatchObject({ members: `n1=${addresses[0]}/a`, founders: undefined });
   expect(read('n1').certificate.checkIP('127.0.0.1')).toBeDefined();
   await CaFolder.open(prod).renew('all');
@@ -89,7 +89,10 @@ test('renewing skips revoked names, also the admin, and drops former members', a
     address: 'localhost:1',
     zone: 'c',
   });
-  await succeeds('revoke admin --identity prod/admin.pem');
+  expect((await inFolder('revoke admin --identity prod/admin.pem')).stderr).toContain(
+    'this would lock out admin',
+  );
+  await succeeds('revoke admin --identity prod/n1.pem');
   const { stdout, stderr } = await succeeds(
     `cert renew --members n1=${addresses[0]},n2=${addresses[1]} --in prod`,
   );
@@ -119,14 +122,35 @@ test('without a cluster, kvctl renews with a warning, and a new CA issues no fil
   expect(await CaFolder.open(prod).renew('all')).toHaveLength(3);
 });
 
-test('a name that was revoked stays locked out after renewals without the cluster, until it is renewed by name', async () => {
+test('a name that was revoked stays locked out after renewals without the cluster, until it is readmitted', async () => {
   const [endpoint] = addresses as [string];
   await start('n1');
   await start('n2');
   const describeAs = (name: string) =>
     askAs(join(prod, `${name}.pem`), endpoint, (client) => client.describe());
   await expect(describeAs('admin')).rejects.toThrow('admin was revoked');
-  // Only a renewal that names the identity readmits it.
+  const { stderr } = await succeeds('cert renew admin --in prod');
+  expect(stderr).toContain('run kvctl readmit admin, and then kvctl cert renew admin --in prod');
+  await expect(describeAs('admin')).rejects.toThrow('has not been readmitted');
+  await succeeds('readmit admin --identity prod/n1.pem');
+  await expect(describeAs('admin')).rejects.toThrow('needs a newer certificate');
   await succeeds('cert renew admin --in prod');
+  expect(read('admin').holder.renewedAtMs).toBeUndefined();
   await describeAs('admin');
+  // Repeating the readmission must not reject the new certificate.
+  await succeeds('readmit admin --identity prod/n1.pem');
+  await describeAs('admin');
+  expect((await inFolder('readmit nobody --identity prod/admin.pem')).stderr).toContain(
+    'nobody is not revoked',
+  );
+});
+
+test('a renewal can take the revocations from the output of kvctl role', async () => {
+  await CaFolder.open(prod).add('shop', 'writer');
+  await succeeds('revoke shop --identity prod/admin.pem');
+  const { stdout: input } = await succeeds('role -o json --identity prod/admin.pem');
+  const line = 'cert renew --all --revocations - --in prod';
+  expect((await kvctl(line, { cwd, input: '' })).code).toBe(2);
+  expect((await kvctl(line, { cwd, input })).stderr).toContain('skipped shop');
+  expect(read('n1').holder.renewedAtMs).toBeUndefined();
 });

@@ -82,7 +82,7 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
   });
 
   test.each([
-    ['cert renew admin n1 --in prod', 'n1'],
+    ['cert renew admin n1 --offline --in prod', 'n1'],
     ['cert renew --new-ca --offline --in prod', 'n1'],
     ['cert add shop --role writer --in prod', 'ca'],
   ])('changes no file with `%s` if %s.pem would lose its owner', async (command, name) => {
@@ -97,7 +97,7 @@ describe.runIf(canDropChown)('a user who cannot change the owner of a file', () 
   ])('changes certificates and tokens in %s', async (_, uid, gid, mode) => {
     await addToken();
     for (const name of ['prod/ca.pem', 'prod/admin.tokens']) setOwnerAndMode(name, uid, gid, mode);
-    await kvctlOk('cert renew admin --in prod', { cwd, script: asOperator });
+    await kvctlOk('cert renew admin --offline --in prod', { cwd, script: asOperator });
     await kvctlOk('token add prod/admin.pem', { cwd, script: asOperator });
     expect(statSync(join(cwd, 'prod/admin.tokens')).mode & 0o777).toBe(mode);
     setOwnerAndMode('prod/ca.pem', 0, 0);

@@ -14,7 +14,7 @@ const TOKEN_FILE = 'prod/admin.tokens';
 /** Commands, each with the file that it replaces. */
 const CHANGES = [
   [ADD_TOKEN, TOKEN_FILE],
-  ['cert renew admin --in prod', 'prod/admin.pem'],
+  ['cert renew admin --offline --in prod', 'prod/admin.pem'],
 ] as const;
 // 61001 is an arbitrary id of another user.
 const canSetAcl = spawnSync('setfacl', ['-m', 'u:61001:r', tempFolder()]).status === 0;

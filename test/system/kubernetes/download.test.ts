@@ -32,7 +32,10 @@ async function addBackup(
 ): Promise<void> {
   const snapshotMs = START_MS + (day - 1) * DAY_MS;
   const version = { wallMs: snapshotMs, logical: 0, writerHi: 0, writerLo: 1 };
-  const access = { roles: new Map(), revoked: new Map([[`day-${day}`, snapshotMs]]) };
+  const access = {
+    roles: new Map(),
+    revoked: new Map([[`day-${day}`, { state: 'dated', atMs: snapshotMs } as const]]),
+  };
   await backUp({
     folder: openDiskFolder(path),
     fullEvery: 3,

@@ -129,11 +129,18 @@ test('revoking a file name by mistake brings a warning', async () => {
   });
 });
 
-test('an admin can revoke its own name, and its next certificate works at once', async () => {
-  expect(await succeeds('admin', 'revoke admin')).toMatch(/in force on +n1, n2, n3/);
-  rmSync(fileOf('admin'));
-  await succeeds(undefined, 'cert add admin --role admin --in prod');
-  expect(await succeeds('admin', 'role')).toMatch(/^admin +\d{4}-/m);
+test('an admin cannot revoke its own name, and its next certificate needs a readmission', async () => {
+  await fails('admin', 'revoke admin', 1, 'this would lock out admin');
+  expect(await succeeds('n1', 'revoke admin')).toMatch(/in force on +n1, n2, n3/);
+  const issueAgain = () => {
+    rmSync(fileOf('admin'));
+    return succeeds(undefined, 'cert add admin --role admin --in prod');
+  };
+  await issueAgain();
+  await fails('admin', 'role', 7, 'admin was revoked');
+  await succeeds('n1', 'readmit admin');
+  await issueAgain();
+  expect(await succeeds('admin', 'role')).toMatch(/^admin +readmitted +\d{4}-/m);
 });
 
 test('a change names the node that has not applied it, and a dead node can be revoked', async () => {
