@@ -11,7 +11,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
 import { SLOW_FRAME_MS } from '../../core/load/tuning.js';
-import { decodeCallFrame } from '../messages/frame-decoder.js';
+import { decodeCallFrame, MAX_MESSAGES, tooManyError } from '../messages/frame-decoder.js';
 import { FrameSplitter, joinChunks } from '../messages/frame-splitter.js';
 import { v1 } from '../messages/messages.js';
 import { errorToStatus, toKvError } from '../messages/status.js';
@@ -122,15 +122,19 @@ export class ServerChannel {
     try {
       frame = decodeCallFrame(bytes);
     } catch (error) {
+      if (error instanceof KvError) return this.#abort(error);
       return this.#abortForField('frame', `not a valid quorate.v1.CallFrame (${messageOf(error)})`);
     }
     const { hello, calls, cancelled } = frame;
     if (this.#state === 'handshake') this.#greet(hello as v1.Hello | null);
     else if (hello) this.#abortForField('hello', 'only the first frame of a channel may carry it');
+    // The writes of batches count as calls too, because each takes as much memory.
+    let callCount = calls.length;
     for (let i = 0; i < calls.length; i++) {
       const call = calls[i] as v1.Call;
       // Only the first write of a batch has a body, which holds the other writes.
-      if (isWrite(call) && call.body.length > 0) this.#onBatch(call, arrivedAtMs);
+      if (isWrite(call) && call.body.length > 0)
+        callCount += this.#onBatch(call, MAX_MESSAGES - callCount, arrivedAtMs);
       else this.#onCall(call, arrivedAtMs);
     }
     for (let i = 0; i < cancelled.length; i++) this.#dispatcher.cancel(cancelled[i] as number);
@@ -147,14 +151,19 @@ export class ServerChannel {
     this.#writer.writeWelcome(welcome);
   }
 
-  /** The writes of a batch share the fields of `call`. Its body has the other keys and records. */
-  #onBatch(call: v1.Call, arrivedAtMs: number): void {
-    if (this.#state === 'ended') return;
+  /**
+   * The writes of a batch share the fields of `call`. Its body has the other keys and records.
+   * Returns the number of those other writes, which may not exceed `maxWrites`.
+   */
+  #onBatch(call: v1.Call, maxWrites: number, arrivedAtMs: number): number {
+    if (this.#state === 'ended') return 0;
     let tail: readonly Uint8Array[];
     try {
       tail = decodeBatchTail(call);
+      if (tail.length / 2 > maxWrites) throw tooManyError('calls');
     } catch (error) {
-      return this.#abort(toKvError(error));
+      this.#abort(toKvError(error));
+      return 0;
     }
     call.body = NO_BYTES;
     this.#onCall(call, arrivedAtMs);
@@ -165,6 +174,7 @@ export class ServerChannel {
       call.record = tail[i + 1] as Uint8Array;
       this.#onCall(call, arrivedAtMs);
     }
+    return tail.length / 2;
   }
 
   #onCall(call: v1.Call, arrivedAtMs: number): void {

@@ -8,14 +8,16 @@
 //
 // - A nested message that occurs twice is replaced here, instead of merged.
 // - Protobuf groups and overlong varints are malformed here, even in unknown fields.
-// - More than `MAX_MESSAGES` calls, responses, or keys and records of a batch are refused.
+// - Lists beyond their limits are refused.
 //
 // Each `case` is a field's tag: its number × 8, plus 2 if it has a length. proto/quorate.proto
 // documents the fields. The functions throw if the bytes are malformed.
 
 import { NO_BYTES } from '../../core/bytes.js';
+import { invalidArgument, type KvError } from '../../core/errors.js';
 import { FRAME_CUT_BYTES } from '../../core/limits.js';
 import { ChunkReader } from './frame-reader.js';
+import { checkLists } from './list-limits.js';
 import { v1 } from './messages.js';
 
 /**
@@ -24,7 +26,9 @@ import { v1 } from './messages.js';
  * takes over 200 bytes, so without this limit a large frame of empty messages could exhaust the
  * heap.
  */
-const MAX_MESSAGES = FRAME_CUT_BYTES / 4;
+export const MAX_MESSAGES = FRAME_CUT_BYTES / 4;
+/** A sender puts all its cancellations into the next frame, so this limit is higher. */
+const MAX_CANCELLED = FRAME_CUT_BYTES;
 
 /** Decodes a client's frame. The byte fields of the calls are views into `bytes`. */
 export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
@@ -34,16 +38,27 @@ export function decodeCallFrame(bytes: Uint8Array): v1.CallFrame {
     const tag = reader.tag();
     // prettier-ignore
     switch (tag) {
-      case 10: frame.hello = v1.Hello.decode(reader.bytes()); break;
+      case 10: frame.hello = readHello(reader); break;
       case 18: frame.calls.push(readCall(reader)); break;
       // Repeated numbers may arrive one by one, or packed into one field.
       case 24: frame.cancelled.push(reader.uint32()); break;
-      case 26: readPacked(reader, frame.cancelled); break;
+      case 26: readCancelledIds(reader, frame.cancelled); break;
       default: reader.skip(tag);
     }
-    if (frame.calls.length > MAX_MESSAGES) throw new RangeError(`over ${MAX_MESSAGES} calls`);
+    if (frame.calls.length > MAX_MESSAGES) throw tooManyError('calls');
+    if (frame.cancelled.length > MAX_CANCELLED) throw tooManyError('cancelled', MAX_CANCELLED);
   }
   return frame;
+}
+
+export function tooManyError(field: string, limit = MAX_MESSAGES): KvError {
+  return invalidArgument(field, `too many in one frame, the limit is ${limit}`);
+}
+
+function readHello(reader: ChunkReader): v1.Hello {
+  const bytes = reader.bytes();
+  checkLists(v1.Hello, bytes);
+  return v1.Hello.decode(bytes);
 }
 
 /**
@@ -185,9 +200,10 @@ function readAnswer(reader: ChunkReader): v1.Answer {
   return answer;
 }
 
-function readPacked(reader: ChunkReader, numbers: number[]): void {
+function readCancelledIds(reader: ChunkReader, ids: number[]): void {
   const bytesAfter = reader.enter();
-  while (reader.hasMore) numbers.push(reader.uint32());
+  while (reader.hasMore)
+    if (ids.push(reader.uint32()) > MAX_CANCELLED) throw tooManyError('cancelled', MAX_CANCELLED);
   reader.leave(bytesAfter);
 }
 

@@ -7,7 +7,7 @@
 // ended. On the wire, `snapshotMs` is called `momentMs`, and is 0 if there is no snapshot.
 
 import { NO_BYTES } from '../../core/bytes.js';
-import { invalidArgument, messageOf } from '../../core/errors.js';
+import { invalidArgument, KvError, messageOf } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { DIGEST_BYTES, isExtendedHeader } from '../../core/records/record.js';
@@ -27,6 +27,7 @@ import { FrameReader } from './frame-reader.js';
 import type { FrameBody } from './frame-writer.js';
 import { TRACEPARENT_BYTES } from './call-options.js';
 import { requireConsistency, requireLength, requireOneToMax } from './codec.js';
+import { checkLists } from './list-limits.js';
 import { v1 } from './messages.js';
 import { bytesSize, elementSize, putBytes, putElement } from './protobuf-fields.js';
 import { requirePartitions } from './rpc-fields.js';
@@ -78,7 +79,7 @@ function toRangeFields(request: PageRequest): v1.RangeRequest.$Properties {
 export function decodePageRequest(call: v1.Call): PageRequest {
   const level = requireConsistency(call.consistency);
   const traceparent = requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent');
-  const request = decodeBody(() => v1.RangeRequest.decode(call.body), 'RangeRequest');
+  const request = decodeRangeRequest(call.body);
   const { gte, lt, reverse, limit, keysOnly, token, momentMs, valuesAfterMs } = request;
   const step = SNAPSHOT_STEPS[request.step];
   if (step === undefined) throw invalidArgument('step', `${request.step}, it must be 0 to 2`);
@@ -107,6 +108,13 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   if (request.salvage) return { ...scan, salvage: true };
   if (request.withTombstones) return { ...scan, withTombstones: true };
   return request.countOnly ? { ...scan, countOnly: true } : scan;
+}
+
+function decodeRangeRequest(body: Uint8Array): v1.RangeRequest {
+  return decodeBody(() => {
+    checkLists(v1.RangeRequest, body);
+    return v1.RangeRequest.decode(body);
+  }, 'RangeRequest');
 }
 
 /**
@@ -156,7 +164,7 @@ export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
 
 /** Throws INVALID_ARGUMENT, naming the invalid field. */
 export function decodeReplicaScan(body: Uint8Array, placementVersion: number): ReplicaScan {
-  const request = decodeBody(() => v1.RangeRequest.decode(body), 'RangeRequest');
+  const request = decodeRangeRequest(body);
   // Both fields are bitmaps of partitions. `partitions` selects the partitions to scan, and `whole`
   // selects those whose records are returned with their values.
   requirePartitions(request.partitions);
@@ -238,6 +246,7 @@ export function decodeBody<T>(decode: () => T, message: string): T {
   try {
     return decode();
   } catch (cause) {
+    if (cause instanceof KvError) throw cause;
     throw invalidArgument(
       'request',
       `not a valid quorate.v1.${message} message (${messageOf(cause)})`,

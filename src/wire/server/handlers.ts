@@ -11,17 +11,21 @@ import type {
 } from '@grpc/grpc-js';
 import type { ByteAccount } from '../../core/byte-budget.js';
 import { asBuffer } from '../../core/bytes.js';
+import { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { allowManyListeners } from '../../io/abort-listeners.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
+import { checkLists } from '../messages/list-limits.js';
 import { decodeBody } from '../messages/range-codec.js';
 import type { Decoded, Fields, Rpc } from '../messages/services.js';
 import { toGrpcStatus } from './grpc-status.js';
 import { parseTraceParent } from '../../core/traceparent.js';
-import { accountOf } from './unary-accounts.js';
+import { accountOf, listAccountOf } from './unary-accounts.js';
 
 /** A handler's deadline is earlier than the caller's by up to this much. */
 const MAX_TIMEOUT_MARGIN_MS = 50;
+/** About the heap that one decoded element of a request's list takes, together with its result. */
+const ELEMENT_BYTES = 256;
 
 /** The context of a unary request. */
 export interface UnaryContext {
@@ -109,10 +113,19 @@ function wrapUnary(
     const account = accountOf(call);
     let bytes: Buffer;
     try {
-      const message = decodeBody(() => request.decode(call.request), request.name);
+      const elements = decodeBody(() => checkLists(request, call.request), request.name);
       const deadlineMs = ports.clock.monotonicMs() + remainingMs(call);
       const traceparent = parseTraceParent(String(call.metadata.get('traceparent')[0] ?? ''));
-      const result = await handle(message, { deadlineMs, signal, traceparent, account });
+      const decodeAndHandle = async () => {
+        const message = decodeBody(() => request.decode(call.request), request.name);
+        return handle(message, { deadlineMs, signal, traceparent, account });
+      };
+      const result = await (elements === 0
+        ? decodeAndHandle()
+        : listAccountOf(call).runWithBytes(elements * ELEMENT_BYTES, signal, async () => {
+            if (signal.aborted) throw new KvError('CANCELLED', 'the caller disconnected');
+            return decodeAndHandle();
+          }));
       bytes = asBuffer(response.encode(result).finish());
     } catch (error) {
       return callback(toGrpcStatus(error, ports.nodeId, path));
@@ -144,6 +157,7 @@ function wrapStream(
       if (!abort.signal.aborted) call.write(asBuffer(response.encode(event).finish()));
     };
     try {
+      decodeBody(() => checkLists(request, call.request), request.name);
       const message = decodeBody(() => request.decode(call.request), request.name);
       await handle(message, { signal: abort.signal, send });
       call.end();

@@ -38,7 +38,6 @@ import { estimateCommitReadBytes } from '../channel/call-budgets.js';
 import type { RecordSizes } from '../../core/record-sizes.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 
-const MAX_BATCH_ITEMS = 10_000;
 /** The number of a batch's operations that run concurrently. */
 const BATCH_PARALLELISM = 256;
 /**
@@ -158,7 +157,6 @@ class KvService {
   ): Promise<v1.BatchResponse.$Properties> {
     const { items, consistency, zone } = request;
     const { signal } = context;
-    requireAtMost(items.length, MAX_BATCH_ITEMS, 'items');
     requireConsistency(consistency);
     const results = Array.from<v1.BatchResult.$Properties>({ length: items.length });
     let nextIndex = 0;

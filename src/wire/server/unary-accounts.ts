@@ -6,11 +6,12 @@
 // 2. The first chunk of the request reveals the request's size.
 // 3. For a large request, `chargeUntilClosed` counts the bytes that the client may send at once.
 // 4. `readWhenMemoryFree` pauses the stream until the budget has memory for the remaining bytes.
-// 5. The handler uses `accountOf` to count the memory of its own work.
+// 5. A request with lists waits in `listAccountOf` for the memory to decode them.
+// 6. The handler uses `accountOf` to count the memory of its own work.
 
 import type { Http2Session, Http2Stream } from 'node:http2';
 import { ServerInterceptingCall, type ServerInterceptor } from '@grpc/grpc-js';
-import { ByteAccount, SMALL_BYTES, type ByteBudget } from '../../core/byte-budget.js';
+import { ByteAccount, ByteBudget, SMALL_BYTES } from '../../core/byte-budget.js';
 import { KvError } from '../../core/errors.js';
 import type { ChannelPorts } from '../channel/channel-host.js';
 import { MESSAGE_PREFIX_BYTES } from '../messages/frame-writer.js';
@@ -31,6 +32,11 @@ interface Accounts {
    * counted in `calls`, a call could wait forever for memory that its own request holds.
    */
   readonly uploads: ByteAccount;
+  /**
+   * The decoded lists of executing calls. They have a budget of their own, or a batch could wait
+   * forever for memory that its own items hold.
+   */
+  readonly lists: ByteAccount;
 }
 
 const accountsByStream = new WeakMap<object, Accounts>();
@@ -40,6 +46,10 @@ const accountsByStream = new WeakMap<object, Accounts>();
  */
 export function accountOf(call: ServerCall): ByteAccount {
   return (accountsByStream.get(streamOf(call)) as Accounts).calls;
+}
+
+export function listAccountOf(call: ServerCall): ByteAccount {
+  return (accountsByStream.get(streamOf(call)) as Accounts).lists;
 }
 
 /**
@@ -56,6 +66,7 @@ export function createAccountingInterceptor(
   nodeId: string,
 ): ServerInterceptor {
   const accountsBySession = new WeakMap<Http2Session, Accounts>();
+  const listBudget = new ByteBudget(budget.limits);
   const openAccounts = (session: Http2Session, from: string): Accounts => {
     // The budget calls this when memory runs out and it has chosen this connection to close.
     const evict = (reason: string): void => {
@@ -63,7 +74,12 @@ export function createAccountingInterceptor(
       session.destroy();
     };
     const newAccount = () => new ByteAccount(budget, evict);
-    const accounts = { calls: newAccount(), windows: newAccount(), uploads: newAccount() };
+    const accounts = {
+      calls: newAccount(),
+      windows: newAccount(),
+      uploads: newAccount(),
+      lists: new ByteAccount(listBudget, evict),
+    };
     session.once('close', () => Object.values(accounts).forEach((account) => account.close()));
     accountsBySession.set(session, accounts);
     return accounts;

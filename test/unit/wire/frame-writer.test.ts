@@ -250,7 +250,9 @@ describe('a decoded frame', () => {
     const smallest = Buffer.of(18, 2, 8, 1);
     const full = Buffer.alloc(256 * 1024, smallest);
     expect(decode(full).length).toBe(65_536);
-    expect(() => decode(Buffer.concat([full, smallest])).length).toThrow(`over 65536 ${name}`);
+    expect(() => decode(Buffer.concat([full, smallest])).length).toThrow(
+      new RegExp(`^${name}: .*65536|over 65536 ${name}`),
+    );
   });
 
   test('is refused early if its batch lists millions of empty keys and records', () => {
