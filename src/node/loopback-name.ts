@@ -61,7 +61,7 @@ export class LoopbackNameCheck {
 }
 
 /** Returns the IP addresses of a host, which may be in brackets, or none if it is unknown. */
-export async function resolveHost(host: string): Promise<string[]> {
+async function resolveHost(host: string): Promise<string[]> {
   const found = await lookup(host.replace(/^\[|\]$/g, ''), { all: true }).catch(() => []);
   return found.map(({ address }) => address);
 }
