@@ -87,11 +87,15 @@ export function isLinked(coordinator: RespondingMember, replica: ObservedMember)
 
 /** Adds to each route its share at this level, and sorts the routes by it, the highest first. */
 export function rankRoutes(placement: Placement, routes: readonly Route[], level: LevelInZone) {
+  // In a large cluster, most routes are alike.
+  const shares = new Map<string, number>();
   return routes
-    .map((route) => ({
-      ...route,
-      share: computeAvailableFraction(placement, route.unusable, level),
-    }))
+    .map((route) => {
+      const name = route.unusable.join();
+      const share = shares.get(name) ?? computeAvailableFraction(placement, route.unusable, level);
+      shares.set(name, share);
+      return { ...route, share };
+    })
     .sort((a, b) => b.share - a.share);
 }
 
@@ -105,7 +109,6 @@ export function reportLiveTolerance(status: ClusterStatus): LiveTolerance[] {
   const rows = reportTolerance(placement, (level) => {
     const ranked = rankRoutes(placement, routes, level);
     return (lost) => {
-      // In a large cluster, most routes are alike.
       const tried = new Set<string>();
       let best = 0;
       for (const { coordinator, unusable, share } of ranked) {

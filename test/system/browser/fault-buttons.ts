@@ -29,7 +29,7 @@ export async function recover(page: Page, faults: readonly NodeFault[]): Promise
   }
   await page
     .getByLabel('Nodes', { exact: true })
-    .filter({ hasNotText: /starting/i })
+    .filter({ hasNotText: /killed|starting|paused|unreachable/ })
     .waitFor();
   await untilApplied(page, () => press(page, 'Heal'));
   await page.getByRole('heading', { name: /tolerate a node failure: 3 of 3 [^.]*\.$/ }).waitFor();
