@@ -39,7 +39,9 @@ export function refusesTimestamps(
   coordinator: NodeReport,
   { maxDriftMs }: Welcome,
 ): boolean {
-  return computeLeadMs(coordinator, replica) > REPLICA_DRIFT_FACTOR * maxDriftMs;
+  // A timestamp ages while an injected delay holds it back.
+  const delayMs = coordinator.report?.conditions.injected.delayMs ?? 0;
+  return computeLeadMs(coordinator, replica) - delayMs > REPLICA_DRIFT_FACTOR * maxDriftMs;
 }
 
 /**

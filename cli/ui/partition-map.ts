@@ -64,8 +64,11 @@ export function comparePartitions(
 function createDigestLookup(
   status: ClusterStatus,
 ): (id: string, partition: number) => string | undefined {
+  // A waiting node does not know what it should hold. Empty folders would all count as equal.
   const digestsByNode = new Map(
-    listResponding(status).map(({ id, report }) => [id, report.partitionDigests]),
+    listResponding(status)
+      .filter(({ report }) => report.state !== 'waiting')
+      .map(({ id, report }) => [id, report.partitionDigests]),
   );
   return (id, partition) => {
     // A node reports the digests of all partitions as one concatenated byte string.

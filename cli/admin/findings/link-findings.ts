@@ -99,8 +99,7 @@ function* checkInjectedDelay(node: RespondingMember, status: ClusterStatus): Ite
   const lost = listResponding(status)
     .filter((peer) => [node, peer].every((each) => servesAsReplica(each.report)))
     .filter((peer) => !isLinked(node, peer) && !isDropped(node, peer) && !isDropped(peer, node));
-  const effect =
-    lost.length > 0 ? ` Calls between ${id} and ${joinNames(idsOf(lost))} time out.` : '';
+  const effect = lost.length > 0 ? ` Its calls to ${joinNames(idsOf(lost))} time out.` : '';
   yield {
     trouble: 'network-slow',
     node: id,

@@ -92,6 +92,23 @@ test('over TLS, a reader sees three nodes and their keys, and is told why it can
   expect(tab.problems).toEqual([]);
 });
 
+test('nodes that wait for cluster init are not shown as equal or cut off, and the page says what to do', async () => {
+  await using empty = await InProcessCluster.create(3, { tls: true });
+  for (const node of empty.nodes) await node.start();
+  const identity = empty.write('admin', await empty.ca.identity('admin', 'a'));
+  const flags = ['--endpoints', empty.endpoints.join(), '--identity', identity];
+  await using served = await runConsole(KVCTL, 'ui', ...flags);
+  await using tab = await openPage(browser, served.address);
+  const { page } = tab;
+  await page.getByRole('heading', { name: 'Requests at QUORUM fail: 0 of 3' }).waitFor();
+  await shows(page, 'Findings', /n3 is waiting: its data folder is empty.*kvctl cluster init/);
+  await shows(page, 'Partitions', '256 unknown');
+  expect(await page.getByLabel('Nodes', { exact: true }).innerText()).not.toContain('no link');
+  await kvctlOk(`cluster init --identity ${identity}`, { endpoints: empty.endpoints });
+  await page.getByRole('heading', { name: 'tolerate a node failure: 3 of 3' }).waitFor();
+  await shows(page, 'Partitions', '256 equal');
+});
+
 test('behind a proxy that rewrites Host, the page says why it refuses and what to do', async () => {
   await using served = await startConsoleAs('admin');
   const { host, origin, hash } = new URL(served.address);

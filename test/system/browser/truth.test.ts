@@ -94,7 +94,7 @@ test('a quarantined node counts as a replica, and Heal ends its skew', async () 
 
 test('a long delay is named, and is not taken for a cut', async () => {
   await cause({ kind: 'delay', node: 'n1', ms: 1_000 });
-  await shows(page, 'Findings', /The messages of n1 are delayed by 1 s. Calls between n1 and/);
+  await shows(page, 'Findings', 'The messages of n1 are delayed by 1 s.');
   expect(await page.getByLabel('Findings').innerText()).not.toMatch(/cut off|No fault/);
 });
 

@@ -27,9 +27,12 @@ export function Topology(props: Props) {
   return isListed ? <NodeList {...props} /> : <Ring {...props} />;
 }
 
-/** Describes the link between two nodes. It is `gone` if either node does not respond. */
+const takesCalls = ({ isResponding, state }: NodeRow) =>
+  isResponding && !['waiting', 'refilling'].includes(state);
+
+/** Describes the link between two nodes. It is `gone` if either node cannot take calls. */
 function describeLink(a: NodeRow, b: NodeRow): { state: 'up' | 'cut' | 'gone'; label: string } {
-  if (!a.isResponding || !b.isResponding) return { state: 'gone', label: '' };
+  if (!takesCalls(a) || !takesCalls(b)) return { state: 'gone', label: '' };
   // `links` has the round-trip time to each member that a node can reach.
   const [outboundMs, inboundMs] = [a.links[b.id], b.links[a.id]];
   if (outboundMs === undefined && inboundMs === undefined)

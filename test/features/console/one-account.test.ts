@@ -1,0 +1,75 @@
+// The verdict and the findings, in states that real nodes reach only by chance or only briefly.
+
+import { beforeAll, expect, test } from 'vitest';
+import { withClockOffsets } from '../../../cli/admin/clocks.js';
+import { collectFindings } from '../../../cli/admin/findings/findings.js';
+import { computeVerdict } from '../../../cli/admin/verdict.js';
+import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
+import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
+import {
+  buildStatus,
+  cutFrom,
+  sampleRealStatus,
+  withConditions,
+  withNodesDown,
+} from '../fault-tolerance/statuses.js';
+
+beforeAll(sampleRealStatus);
+
+const DELAYED = withConditions({ injected: { ...NO_FAULT_SETTINGS, delayMs: 1_000 } });
+
+/** Gives each node a clock that is this far ahead of the one of kvctl. */
+function withClocks(status: ClusterStatus, aheadMs: number[], roundTripMs = 1): ClusterStatus {
+  const nodes = status.nodes.map((node, at) => ({ ...node, roundTripMs, aheadMs: aheadMs[at] }));
+  return { ...status, nodes: withClockOffsets(nodes) };
+}
+
+const listFindings = (status: ClusterStatus, ...troubles: string[]) =>
+  collectFindings(status)
+    .filter(({ trouble }) => troubles.includes(trouble))
+    .map(({ sentence, advice }) => `${sentence} ${advice}`);
+
+test('an injected delay that breaks the links is not reported as a cut', () => {
+  const status = buildStatus('abc', 3, {
+    n1: (report) => ({ ...DELAYED(report), ...cutFrom('n2', 'n3')(report) }),
+  });
+  expect(listFindings(status, 'network-slow', 'link-cut')).toEqual([
+    'The messages of n1 are delayed by 1 s. Its calls to n2 and n3 time out. This fault was injected, and lasts until it is healed.',
+  ]);
+});
+
+test('between two clocks, that of kvctl decides which is named, and the advice covers both', () => {
+  const status = withNodesDown(buildStatus('abc', 3), ['n3']);
+  expect(listFindings(withClocks(status, [-2_000, 0]), 'clock-off')).toEqual([
+    'The clock of n1 is 2 s behind. It refuses writes with the timestamps of n2. Run chronyc tracking on n1 and n2.',
+  ]);
+});
+
+test('neither a wrong clock of kvctl nor its distance makes a node look skewed', () => {
+  const status = buildStatus('abcd', 3);
+  const hourMs = 3_600_000;
+  expect(listFindings(withClocks(status, [hourMs, hourMs, hourMs, hourMs]), 'clock-off')).toEqual(
+    [],
+  );
+  expect(listFindings(withClocks(status, [900, -900, 0, 0], 2_000), 'clock-off')).toEqual([]);
+});
+
+test('a replica accepts a timestamp that an injected delay has aged', () => {
+  const status = withClocks(buildStatus('abc', 3, { n3: DELAYED }), [-2_000, 0, 0]);
+  expect(listFindings(status, 'clock-off')[0]).toContain('with the timestamps of n2. ');
+});
+
+test('the verdict does not promise to survive the loss of the only node that reaches the others', () => {
+  const status = buildStatus('abc', 3, { n1: cutFrom('n2'), n2: cutFrom('n1') });
+  expect(computeVerdict(status)).toContain('but cannot tolerate one more node failure');
+});
+
+test('the verdict says how many keys fail, and that nothing is known if no node responds', () => {
+  const status = buildStatus('aaaaa', 3);
+  expect(computeVerdict(withNodesDown(status, ['n1', 'n2']))).toMatch(
+    /^Requests at QUORUM fail for \d+ % of the keys: 1 of 3 replicas is serving\.$/,
+  );
+  expect(computeVerdict(withNodesDown(status, ['n1', 'n2', 'n3', 'n4', 'n5']))).toContain(
+    'unknown',
+  );
+});
