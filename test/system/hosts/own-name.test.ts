@@ -46,8 +46,9 @@ test("if a node's name maps to a loopback address, the node and doctor say so, a
   // The second remedy, on n3: correct /etc/hosts.
   await n3.stop('SIGTERM');
   writeFileSync(`${n3.folder}.hosts`, `127.0.0.1 localhost\n${n3.host.address} n3\n`);
-  n3.start();
-  for (const node of nodes) await node.ready();
+  await n3.start().says('node.started');
+  // The first of these initializes the cluster, and only n3 can reach itself by name.
+  for (const node of [n3, n1, n2]) await node.ready();
   const byIp = { endpoint: `${n1.host.address}:${PORT}` };
   for (const host of [laptop, n1.host])
     await expect.poll(() => troublesIn(doctor(host, byIp)), { timeout: 60_000 }).toEqual([]);
