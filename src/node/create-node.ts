@@ -260,6 +260,7 @@ export class Node {
   /** Adopts the member list of a seed that is not in this node's list, if its list is newer. */
   readonly #syncWithSeed = async (address: string): Promise<void> => {
     const { askSeed, clock } = this.ports;
+    if (this.settings.members.some((member) => member.address === address)) return;
     const seed = await askSeed(address, clock.monotonicMs() + SEED_TIMEOUT_MS, () => '');
     if (isReplicaFailure(seed) || this.replica.memberList.layout.has(seed.nodeId)) return;
     const sync = (peer: Peer) => this.reconfiguration.exchange.sync(peer);

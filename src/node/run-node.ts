@@ -324,6 +324,7 @@ async function startOnce(
       repairs: createRepairHandlers(node, clock),
       samplePartition: (partition) => node.replica.samplePartition(partition),
       needs: () => node.replica.features.needs,
+      checkInitialized: () => node.init.checkInitialized(),
       initialize: (deadlineMs) => node.init.initialize(deadlineMs),
       finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
       ...(options.unsafeFaults ? { faults } : {}),
@@ -478,7 +479,6 @@ function createAccessControl(
 ): AccessControl {
   return {
     roles: () => node.access?.roles,
-    whyNotServing: () => (node.init.isAwaited ? node.init.explain() : ''),
     revocations,
     audit,
     onRateLimited(role) {

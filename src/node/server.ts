@@ -1,4 +1,5 @@
 import type { Coordinator } from '../coordinator/request.js';
+import type { KvError } from '../core/errors.js';
 import type { RecordSizes } from '../core/record-sizes.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { AccessControl, AccessGuard } from '../wire/access/access-guard.js';
@@ -29,6 +30,8 @@ export interface ServerOptions
   /** Role-based access control for callers that connect with TLS. */
   readonly access?: AccessControl | undefined;
   readonly coordinator: Coordinator;
+  /** Returns the error for every request while the node waits for `kvctl cluster init`. */
+  readonly checkInitialized?: () => KvError | undefined;
   /** Records metrics and traces of calls. */
   readonly observer: Observer;
   /**
@@ -55,7 +58,7 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   // `kv` serves single calls from clients, the two channels multiplex calls from the SDK and from
   // peers over a stream, and `cluster` and `admin` serve operators.
   const createServices = (guard: AccessGuard): Services => {
-    const guarded = new GuardedBackend(coordinator, guard, welcome);
+    const guarded = new GuardedBackend(coordinator, guard, welcome, options.checkInitialized);
     const backend = observer.wrapBackend(guarded);
     const shared = { ...options, nodeId, guard, backend, faults };
     const operatorOptions = { ...options, nodeId, guard, copies };

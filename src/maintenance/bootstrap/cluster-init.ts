@@ -70,7 +70,14 @@ export class ClusterInit extends Loop<ClusterInitOptions> {
 
   /** Whether the node waits for `kvctl cluster init`, and knows of no existing cluster. */
   get isAwaited(): boolean {
-    return !this.mayJoin && this.#findSignOfCluster() === undefined;
+    return this.#findSignOfCluster() === undefined && !this.mayJoin;
+  }
+
+  /** Returns the error for a client's request, if the node waits for `kvctl cluster init`. */
+  checkInitialized(): KvError | undefined {
+    // The first test keeps this cheap, since it runs for every request.
+    if (!this.options.replica.servingState.isNew || !this.isAwaited) return undefined;
+    return new KvError('UNAVAILABLE', `the node is not serving: ${this.explain()}`);
   }
 
   /** Tells operators why the node may not join, and what to do. */

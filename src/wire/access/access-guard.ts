@@ -28,8 +28,6 @@ export interface AccessControl {
   readonly roles: () => Roles | undefined;
   readonly revocations: Revocations;
   readonly audit: AuditLog;
-  /** Returns why the node has no roles if the cluster is not initialized, and otherwise ''. */
-  whyNotServing?(): string;
   /** Called for each call that a role's rate limit rejects. */
   onRateLimited?(role: string): void;
 }
@@ -179,11 +177,10 @@ export class AccessGuard {
     const revocation = this.#revocationReason;
     if (revocation !== undefined) return this.#deny('UNAUTHENTICATED', call, revocation);
     if (this.#cachedRoles === undefined) {
-      const reason = this.access?.whyNotServing?.();
-      const message = reason
-        ? `the node is not serving yet: ${reason}`
-        : 'the node has not read the access record from a quorum yet';
-      return new KvError('UNAVAILABLE', message);
+      return new KvError(
+        'UNAVAILABLE',
+        'the node has not read the access record from a quorum yet',
+      );
     }
     // The role may have been defined a moment ago, so the client should try again.
     const role = this.caller.principal?.role;

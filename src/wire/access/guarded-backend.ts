@@ -35,6 +35,8 @@ export class GuardedBackend implements KvBackend {
     private readonly guard: AccessGuard,
     /** Returns the node's description of itself, which includes its time and clock drift limit. */
     private readonly welcome: () => Welcome,
+    /** Its error comes first, because a cluster that is not initialized has no roles either. */
+    private readonly checkInitialized: () => KvError | undefined = () => undefined,
   ) {}
 
   execute(operation: KvOperation): void {
@@ -46,7 +48,7 @@ export class GuardedBackend implements KvBackend {
       kind === 'commit'
         ? this.#checkCommit(operation)
         : guard.checkKey(operationName(kind), key, kind === 'get' ? 'read' : 'write');
-    const refusal = permissionError ?? guard.checkRate();
+    const refusal = this.checkInitialized() ?? permissionError ?? guard.checkRate();
     if (refusal !== undefined) {
       operation.onResponse(toErrorResponse(refusal));
       return;
@@ -71,6 +73,7 @@ export class GuardedBackend implements KvBackend {
     const gte = isLockWait ? request.lockKey : request.gte;
     const lt = isLockWait ? keyAfter(gte) : request.lt;
     const refusal =
+      this.checkInitialized() ??
       guard.checkRange('scan', gte, lt) ??
       // Waiting in a lock's queue delays other clients, so it requires write permission.
       (isLockWait ? guard.checkKey('scan', request.lockKey, 'write') : undefined) ??
@@ -98,7 +101,7 @@ export class GuardedBackend implements KvBackend {
     signal?: CallSignal,
   ): Promise<PageResponse> {
     const { guard } = this;
-    const role = guard.resolveRole('scan');
+    const role = this.checkInitialized() ?? guard.resolveRole('scan');
     if (role instanceof KvError) return toNodeFailure(role);
     const refusal = guard.checkRate();
     if (refusal !== undefined) return toNodeFailure(refusal);

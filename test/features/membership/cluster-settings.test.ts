@@ -15,6 +15,7 @@ import {
 } from '../../../src/node/cluster-settings.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
+import { askAs } from '../../support/unary-calls.js';
 
 const folder = tempFolder();
 const configOf = (flags: object) =>
@@ -102,3 +103,16 @@ test.each([
     await expect(startNode({ ...first, cells: !cells })).rejects.toThrow(`was created ${setting}`);
   },
 );
+
+test('an embedded node beyond loopback tells its application to run cluster init', async () => {
+  const [port] = await freePorts(1);
+  // This address reaches 127.0.0.1, but is not written as a loopback address.
+  const members = `n1=127.1:${port}`;
+  const listen = `127.0.0.1:${port}`;
+  await using node = await startNode({ node: 'n1', members, listen, data: tempFolder() });
+  const kv = await node.connect();
+  await expect(kv.get('k')).rejects.toThrow(/volumes are mounted.*kvctl cluster init/);
+  await askAs('', listen, (client) => client.initialize());
+  await node.ready();
+  expect(await kv.get('k')).toBeUndefined();
+});

@@ -63,7 +63,9 @@ export class HostedNode {
 
   async #initializeIfAwaited(withinMs = 45_000): Promise<void> {
     if (!(await this.host.sh(`curl --silent ${READY_URL}`)).includes('cluster init')) return;
-    const flags = ['--endpoints', this.endpoint, '--wait', `${withinMs}ms`];
+    // On its own host, the node's name may resolve to an address at which it does not listen.
+    const endpoints = `${this.host.address.replace(/.*:.*/, '[$&]')}:${PORT}`;
+    const flags = ['--endpoints', endpoints, '--wait', `${withinMs}ms`];
     // It is refused if the node has only lost its disk. Any other failure leaves the node unready.
     await this.host.start([process.execPath, KVCTL, 'cluster', 'init', ...flags], {
       QUORATE_IDENTITY: this.env['QUORATE_IDENTITY'] ?? '',

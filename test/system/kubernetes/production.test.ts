@@ -291,8 +291,10 @@ test.concurrent(
       writeFileSync(join(operator.folder, 'kubernetes.yml'), manifest);
       const oldCommands = stepsUnder(shippedIn(RELEASED[LATEST], 'README.md'), 'Kubernetes')
         .map(({ command }) => command.replace('cluster/deploy/', ''))
-        .filter((command) => !/docker|doctor/.test(command));
-      await operator.run(['kubectl create namespace $NS', ...oldCommands, ROLLOUT].join('\n'));
+        .filter((command) => !/docker|doctor|rollout/.test(command));
+      await operator.run(['kubectl create namespace $NS', ...oldCommands].join('\n'));
+      // Every image runs the current code, which does not initialize itself.
+      await operator.follow([...guide('Initialize a cluster'), { command: ROLLOUT }]);
       await operator.run(kvctlAs('admin', 'put old value'));
 
       operator.variables['IMAGE'] = `${IMAGE_NAME}:2`;
@@ -494,7 +496,12 @@ test.concurrent(
         `git -c safe.directory='*' -C ${ROOT} archive ${RELEASED[LATEST]}:cluster/deploy chart | tar -x`,
       );
       operator.variables['CHART'] = 'chart';
-      await operator.follow([...guide('Install'), { command: ROLLOUT }]);
+      // Every image runs the current code, which that chart does not initialize.
+      await operator.follow([
+        ...guide('Install'),
+        ...guide('Initialize a cluster'),
+        { command: ROLLOUT },
+      ]);
       await operator.run(kvctlAs('shop', 'put old value'));
       const uids = (): Promise<string> =>
         operator.run(`

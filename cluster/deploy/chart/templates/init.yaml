@@ -38,7 +38,7 @@ spec:
             - sh
             - -c
             - |
-              trap 'exit 143' TERM
+              trap 'kill $!; exit 143' TERM
               left=$(({{ now | dateModify "1h" | unixEpoch }} - $(date +%s)))
               if [ $left -le 0 ]; then
                 echo 'This Job has expired, and does nothing. If the cluster is new, run: kvctl cluster init'
