@@ -15,8 +15,9 @@ const LONG = ['system/long/**/*'];
 const VIRTUAL = ['**/*.virtual'];
 /** The longest virtual tests, which sweep over seeds or loads. The CI gate has no time for them. */
 const SWEEPS = [
-  'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses}.virtual',
+  'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses,weak-writes}.virtual',
   'features/apps/queue-law.virtual',
+  'features/backup/contended-keys.virtual',
   'features/regions/local-levels.virtual',
   'features/streams/{laws,purge-races}.virtual',
   'features/updates/laws.virtual',

@@ -11,6 +11,7 @@ import type { NodeResponse, NodeScan, PageResponse, PageRequest } from '../io/me
 import type { ReplicaCopy } from '../io/messages/peer.js';
 import { buildRefusalResponse } from './responses.js';
 import type { CoordinatorContext, CoordinatorOptions } from './context.js';
+import { confirmMinVersion } from './reads/confirm-min-version.js';
 import { readKey, startRead } from './reads/read-operation.js';
 import { getScanPlans } from './scans/scan-plan.js';
 import { handleSnapshotCall } from './snapshots/snapshot-calls.js';
@@ -25,6 +26,7 @@ import {
 } from './validation.js';
 import { ExplainOperation } from './reads/explain-operation.js';
 import { checkDiskSpace } from './writes/full-disks.js';
+import { refuseOutdatedStamp } from './writes/outdated-stamp.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation } from './request.js';
 import { HedgePolicy } from './peers/hedge-policy.js';
@@ -76,6 +78,7 @@ export class NodeCoordinator implements Coordinator {
       hedging: new HedgePolicy(),
       counters: createCounters(inFlight),
       routes: () => this.#router.routes(),
+      confirmMinVersion: (operation, record) => confirmMinVersion(this.context, operation, record),
       // A quarantined node issues no version, because a single version from the future would keep
       // all its later versions too high.
       stamp: () =>
@@ -200,21 +203,21 @@ export class NodeCoordinator implements Coordinator {
    *
    * `localPromise` is the encoded ballot that the local replica has promised. The new ballot must
    * be higher. With a lower ballot, the other replicas could complete the round by themselves, and
-   * the local promise would stay open.
+   * the local promise would stay open. `missedWrite` is a plain write that the replicas may lack.
    */
   async settle(
     key: Uint8Array,
     localPromise: Uint8Array,
     deadlineMs: number,
+    missedWrite?: Uint8Array,
   ): Promise<NodeResponse> {
     if (this.#stopError !== undefined) return buildRefusalResponse(this.#stopError);
     const scope = { deadlineMs, traceparent: NO_BYTES };
-    return this.transactions.settle(key, readVersion(localPromise, 0), scope);
+    return this.transactions.settle(key, readVersion(localPromise, 0), scope, missedWrite);
   }
 
   /**
-   * Rejects new requests from now on. Resolves when no request is in flight and no acknowledged
-   * write is still on its way to a majority, or after `graceMs`.
+   * Rejects new requests from now on. Resolves when no request is in flight, or after `graceMs`.
    */
   async drain(graceMs: number): Promise<void> {
     const { nodeId, timers, inFlight } = this.context;
@@ -296,6 +299,8 @@ export class NodeCoordinator implements Coordinator {
       ? undefined
       : checkDiskSpace(context, target);
     if (diskFullError !== undefined) return diskFullError;
+    const outdated = refuseOutdatedStamp(context, target, wallMs);
+    if (outdated !== undefined) return void operation.onResponse(outdated);
     context.counters.writes++;
     // Advance this node's clock, so that the versions it issues later are above this one.
     context.observe(version);

@@ -6,7 +6,7 @@ import type { ErrorCode, KvError, Outcome } from '../core/errors.js';
 import type { Receipt, ReplicaOutcome } from '../core/quorums/receipt.js';
 import { versionOf } from '../core/records/record.js';
 import { countSlots, hasSlot, type Slots } from '../core/quorums/slots.js';
-import { formatVersion, readVersion } from '../core/records/version.js';
+import { formatVersion, readVersion, type Version } from '../core/records/version.js';
 import type { CallOptions, NodeResponse } from '../io/messages/link.js';
 import {
   isReplicaFailure,
@@ -55,18 +55,18 @@ export function isDiskFull(response: SlotResponse): boolean {
 
 /**
  * Builds the STALE response to a read that found no record at or above its `minVersion`. `newest`
- * is the newest record that it found.
+ * is the newest version that it found.
  */
 export function buildStaleResponse(
-  newest: Uint8Array | undefined,
+  newest: Version | undefined,
   minVersion: Uint8Array,
-  receipt: Receipt,
+  receipt: Receipt | undefined,
 ): NodeResponse {
   const requested = formatVersion(readVersion(minVersion, 0));
   const message =
     newest === undefined
       ? `no value was found, but minVersion is ${requested}`
-      : `the newest version found is ${formatVersion(versionOf(newest))}, below minVersion ${requested}`;
+      : `the newest version found is ${formatVersion(newest)}, below minVersion ${requested}`;
   return buildFailureResponse('STALE', 'none', message, receipt);
 }
 

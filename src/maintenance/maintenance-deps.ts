@@ -30,7 +30,12 @@ interface MaintenanceDeps extends SystemPorts {
    * Runs a no-op Paxos round on the key, to complete any round that its coordinator abandoned. The
    * new round's ballot is higher than the ballot `above`.
    */
-  readonly settle: (key: Uint8Array, above: Uint8Array, deadlineMs: number) => Promise<unknown>;
+  readonly settle: (
+    key: Uint8Array,
+    above: Uint8Array,
+    deadlineMs: number,
+    missedWrite?: Uint8Array,
+  ) => Promise<unknown>;
 }
 
 export type PickDeps<Name extends keyof MaintenanceDeps> = Pick<MaintenanceDeps, Name>;

@@ -1,7 +1,8 @@
 // A background task that settles (completes) the Paxos rounds and transactions that their
-// coordinators abandoned. It looks for two kinds of leftovers:
+// coordinators abandoned. It looks for three kinds of leftovers:
 //
 // - A *promise* without a write: n1 prepared a ballot on this replica, and died before the accept.
+// - A plain write that a round has missed (core/paxos/missed-write.ts).
 // - An *open record*, which holds a transaction's intent or its commit decision.
 
 import { partitionOf } from '../core/cluster/placement.js';
@@ -12,13 +13,11 @@ import type { PickDeps } from './maintenance-deps.js';
 
 /** The interval between checks. A round that is older than this may have been abandoned. */
 const CHECK_INTERVAL_MS = 1_000;
-/** The maximum number of promises that one check settles. Their rounds run concurrently. */
-const MAX_PROMISES_PER_CHECK = 64;
 /**
- * The maximum number of open records that one check settles. A coordinator that dies under load
- * leaves hundreds.
+ * The maximum number of promises, and of open records, that one check settles. Their rounds run
+ * concurrently. A coordinator that dies under load leaves hundreds.
  */
-const MAX_OPEN_RECORDS_PER_CHECK = 512;
+const MAX_KEYS_PER_CHECK = 512;
 const TIMEOUT_MS = 2_000;
 const MIB = 2 ** 20;
 /**
@@ -62,12 +61,9 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
     const extraMs = Math.min((EXTRA_MS_PER_MIB * replica.openRecords.bytes) / MIB, MAX_EXTRA_MS);
     if (clock.monotonicMs() < this.#lastCheckAtMs + extraMs) return;
     this.#lastCheckAtMs = clock.monotonicMs();
-    // The keys whose promise is unchanged since the last check, or has blocked a copied record.
-    const promised = replica.promises.collectUnsettled(MAX_PROMISES_PER_CHECK);
-    const open = replica.openRecords.findOlderThan(
-      CHECK_INTERVAL_MS + extraMs,
-      MAX_OPEN_RECORDS_PER_CHECK,
-    );
+    // The keys whose promise is unchanged since the last check, or that have rejected a record.
+    const promised = replica.promises.collectUnsettled(MAX_KEYS_PER_CHECK);
+    const open = replica.openRecords.findOlderThan(CHECK_INTERVAL_MS + extraMs, MAX_KEYS_PER_CHECK);
     if (promised.length === 0 && open.length === 0) return;
 
     const timeoutMs = TIMEOUT_MS + extraMs;

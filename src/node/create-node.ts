@@ -326,6 +326,7 @@ export class Node {
         replica,
         findSurvivors: (partition) => this.reconfiguration.findSurvivors(partition),
       },
+      peekHeader: (key, keyHash) => replica.peekHeader(key, keyHash),
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
       stamp: () => replica.stamp(),

@@ -132,6 +132,8 @@ export class RequestMetrics {
    */
   add(request: FinishedRequest, result: Result, startedAtMs?: number): void {
     const { code } = result;
+    // The client stamps such a put again, and its next attempt counts.
+    if (code === 'STALE' && request.kind === 'put') return;
     const series = this.#getOrCreateSeries(operationName(request.kind), request.options.level);
     let tookMs = 0;
     let isSlow = false;

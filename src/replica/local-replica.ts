@@ -1,3 +1,4 @@
+import type { KeyHash } from '../core/cluster/key-groups.js';
 import { hasKeyGroups } from '../core/cluster/cluster-id.js';
 import { NO_BYTES } from '../core/bytes.js';
 import type { HybridClock } from '../core/clocks/hlc.js';
@@ -286,6 +287,11 @@ export class LocalReplica extends ForwardingPeer {
    */
   get incarnations(): Incarnations {
     return this.introductions.incarnations;
+  }
+
+  /** Returns the header of the key's newest record, if it is in memory. The next call overwrites it. */
+  peekHeader(key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
+    return this.#knownRecords.peekHeader(key, keyHash);
   }
 
   /** Whether the replica takes new stages. A membership change waits until it has none. */

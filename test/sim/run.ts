@@ -143,7 +143,10 @@ export async function run(options: SimRunOptions): Promise<RunResult> {
   const { steps, callbacks } = world.transactions;
   const transacted = [...steps, ...callbacks.steps].filter(({ status }) => status === 'ok').length;
   const unrecorded =
-    world.oneKey.sightings.length + world.pipelines.succeeded + world.writePairs.pairs.length;
+    world.oneKey.sightings.length +
+    world.pipelines.succeeded +
+    world.writePairs.pairs.length +
+    world.weakWrites.succeeded;
   trace.mixMs(world.kernel.nowMs);
   trace.mix(world.kernel.fired);
   return {
@@ -162,6 +165,7 @@ export async function run(options: SimRunOptions): Promise<RunResult> {
       ...world.oneKey.judge(),
       ...(world.clocksSane ? world.pipelines.judge(Object.keys(faults).length > 0) : []),
       ...(world.clocksSane ? world.writePairs.judge() : []),
+      ...world.weakWrites.judge(evidence),
       ...judge(history, evidence, options.countAs),
       ...((await backups?.judge(history, evidence)) ?? []),
       ...world.transactions.judge(world.clocksSane ? backups?.taken : []),

@@ -22,6 +22,7 @@ import { type RequestState, getRequestState } from './request-state.js';
  *   queued     the request starts                                     in-flight
  *   in-flight  the node is silent, so a hedged attempt is sent        in-flight
  *              the first node fails, and another is healthy           in-flight
+ *              the request can be corrected                           in-flight
  *              any other retryable error                              pausing
  *              a non-retryable error                                  draining, or ended
  *   pausing    the backoff ends, and the retry budget allows a retry  in-flight
@@ -111,7 +112,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     return this.phase !== 'succeeded' && this.phase !== 'ended';
   }
 
-  /** Makes the first attempt. */
+  /** Makes the first attempt, or that of a corrected request. Neither needs the retry budget. */
   protected begin(nowMs: number): void {
     const node = this.route(nowMs);
     if (node === undefined) this.#awaitNode(nowMs);
@@ -232,9 +233,15 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     return ERROR_CODES[code].retryable || NODE_FAILURE_CODES.has(code);
   }
 
+  /** Corrects the request after an error that is no failure. Returns false for any other error. */
+  protected tryCorrect(_code: ErrorCode): boolean {
+    return false;
+  }
+
   /** Chooses between retrying now, backing off and giving up, after an error from `node`. */
   #continueAfterError(node: NodeState, nowMs: number): void {
     const { code } = this.lastError;
+    if (this.tryCorrect(code)) return this.begin(nowMs);
     if (!this.isRetryable(code)) return this.drain();
     if (code === 'CLOCK_DRIFT') {
       // The pause of at least two timer ticks leaves time to measure the clocks of the nodes again.

@@ -197,6 +197,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       timeoutMs: Math.max(timeoutMs, 1),
       callTimeoutMs: plan.callTimeoutMs ?? plan.timeoutMs,
       minVersion,
+      minIsChange: minVersion.length > 0,
       skipsKeyOrder: true,
       // The get has had its turn. Behind a backlog, it would time out and miss the write.
       goesFirst: true,

@@ -7,9 +7,11 @@ import type { Version } from '../../core/records/version.js';
 
 /**
  * An occasion to replace a write's version: the connection's first handshake, the end of a wait for
- * earlier writes of the key or for a permit, or a retry after the error with that code.
+ * earlier writes of the key or for a permit, the news that the coordinator holds a newer version
+ * (`outdated`), or a retry after the error with that code.
  */
-export type VersionEvent = 'connected' | 'waited-for-key' | 'waited-for-permit' | ErrorCode;
+export type VersionEvent =
+  'connected' | 'waited-for-key' | 'waited-for-permit' | 'outdated' | ErrorCode;
 
 export interface VersionState {
   /** Whether this is a write, and none of its attempts has taken effect or still can. */
@@ -47,7 +49,9 @@ export function nextVersion(event: VersionEvent, write: VersionState): NextVersi
     if (event === 'waited-for-key') return 'renew';
     // A later write of the key must win, so stay below its version. The older version makes the
     // value expire early, which is harmless because the later write overwrites it.
-    return event === 'CLOCK_DRIFT' ? (write.belowLaterWrite ?? 'renew') : 'keep';
+    return event === 'CLOCK_DRIFT' || event === 'outdated'
+      ? (write.belowLaterWrite ?? 'renew')
+      : 'keep';
   }
   if (event === 'CLOCK_DRIFT') return 'renew';
   // REFUSED means that the version is too low. Either the key's deduplication table no longer

@@ -92,6 +92,7 @@ export interface Profile {
 const BASE_PLAN: RequestPlan = {
   ...DEFAULT_CALL_OPTIONS,
   level: DEFAULT_CONSISTENCY,
+  mayRestamp: true,
   timeoutMs: DEFAULT_TIMEOUT_MS,
   signal: undefined,
   version: undefined,
@@ -160,6 +161,7 @@ export function planRequest(
     signal: signal === undefined ? undefined : checkSignal(signal),
     receipt: receipt === undefined ? base.receipt : checkFlag('receipt', receipt),
     lockAge: requested.lockAge === true,
+    mayRestamp: version === undefined,
     requestId: NO_BYTES,
     inTurn: false,
     minVersion:
@@ -169,6 +171,7 @@ export function planRequest(
     add: 0,
     addWithTtl: 0,
     maxLagMs: 0,
+    minIsChange: minVersion !== undefined,
     openMs: 0,
     probe: false,
     version: version === undefined ? undefined : checkVersion('version', version),

@@ -6,7 +6,7 @@
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { unpackSum } from '../../core/paxos/addition.js';
-import { invalidArgument, KvError } from '../../core/errors.js';
+import { invalidArgument, KvError, type ErrorCode } from '../../core/errors.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
 import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import {
@@ -201,6 +201,18 @@ export class ClientWrite extends StampedWrite<Written> {
   get writeKind(): WriteKind {
     if (!this.isLinearizable) return 'stamped';
     return this.isVersionExposed ? 'conditional' : 'linear';
+  }
+
+  /**
+   * STALE means that the coordinator holds a newer version. The write is stamped again only once:
+   * that puts it above whatever the coordinator held when the call began, and on a hot key there is
+   * always a newer version.
+   */
+  protected override tryCorrect(code: ErrorCode): boolean {
+    if (code !== 'STALE' || !this.options.mayRestamp) return false;
+    this.options = { ...this.options, mayRestamp: false };
+    this.updateVersion('outdated');
+    return true;
   }
 
   /**

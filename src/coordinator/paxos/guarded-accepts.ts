@@ -137,10 +137,10 @@ export class GuardedAccepts {
     if (call.guard !== undefined) {
       this.#awaitingGuardResult &= ~slotBit(slot);
       this.#hasGuardHeld ||= isStored(response);
-      // A replica whose guard fails refuses with this round's own ballot as `promised`. Any other
-      // ballot there belongs to a competing round.
+      // A replica whose guard fails refuses with this round's own ballot as `promised`, or with the
+      // lower version of a write that it defends. A higher ballot belongs to a competing round.
       const promised = response.kind === 'refused' ? response.promised : undefined;
-      if (promised && Buffer.compare(promised, round.ballot) === 0)
+      if (promised && Buffer.compare(promised, round.ballot) <= 0)
         this.#guardFailed |= slotBit(slot);
       this.#sendOrSkipWithheld();
     }
@@ -180,6 +180,7 @@ class AcceptCall implements ApplyCall {
   readonly key: Uint8Array;
   readonly keyHash: KeyHash;
   readonly record: Uint8Array;
+  readonly replacesUpTo: Uint8Array | undefined;
   readonly deadlineMs: number;
   readonly placementVersion: number;
   readonly traceparent: Uint8Array;
@@ -194,6 +195,8 @@ class AcceptCall implements ApplyCall {
     this.key = round.key;
     this.keyHash = round.keyHash;
     this.record = round.record;
+    // An ordinary accept needs no limit, because another replica has stored the record.
+    this.replacesUpTo = guard && round.replacesUpTo;
     this.deadlineMs = round.deadlineMs;
     this.placementVersion = round.placementVersion;
     this.traceparent = round.traceparent;

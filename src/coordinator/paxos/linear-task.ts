@@ -46,6 +46,8 @@ export interface StepOptions {
   readonly step: TransactionStep;
   /** The version that all ballots must exceed. */
   readonly ballotMustExceed: Version;
+  /** A plain write that the key's replicas may all lack, and that the round must not miss. */
+  readonly missedWrite?: Uint8Array | undefined;
   /** The transactions known to have committed or aborted. The round may resolve their intents. */
   readonly resolved?: ResolvedAttempts | undefined;
   /**

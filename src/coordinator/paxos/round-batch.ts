@@ -1,6 +1,6 @@
 import { MAX_DEDUP_ENTRIES } from '../../core/paxos/dedup-table.js';
 import type { PreparedState, Proposal } from '../../core/paxos/linear-decision.js';
-import { changedVersionOf } from '../../core/records/record.js';
+import { changedVersionOf, versionOf } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 import type { CoordinatorContext } from '../context.js';
 import type { BallotBound } from './ballots.js';
@@ -82,6 +82,7 @@ export class RoundBatch<Member extends BatchMember> {
     this.#stamps = [];
     // Hands out the stamps in order. When none is left, a change gets the ballot as its version.
     const versions = new BatchVersions(stamps, ballot);
+    if (prepared.missedWrite !== undefined) versions.dropBelow(versionOf(prepared.missedWrite));
     const followers: Member[] = [];
     let record: Uint8Array | undefined;
     for (const member of [leader, ...this.#listQueued()]) {

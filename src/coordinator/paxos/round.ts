@@ -18,6 +18,7 @@ import { TICK_MS } from '../../core/load/tuning.js';
 import { RESTART_WAIT_MS } from '../../core/maintenance-timing.js';
 import { AcceptTally, PrepareTally } from '../../core/paxos/round-tally.js';
 import {
+  changedVersionOf,
   compareRecords,
   haveSameHeader,
   headerOf,
@@ -106,6 +107,10 @@ export class Round implements PrepareCall, GuardedRound {
   readonly accepted: AcceptTally;
   /** The proposed record. */
   record: Uint8Array = NO_BYTES;
+  /** Which plain writes the accept may replace (core/paxos/missed-write.ts). */
+  replacesUpTo: Uint8Array = NO_BYTES;
+  /** The replicas that have refused the accept to defend a plain write. */
+  defenders: Slots = NO_SLOTS;
   /** For a lock's key: the longest time since its last change that a replica has reported, or 0. */
   lockAgeMs = 0;
   /** The responses in the current phase, by slot. */
@@ -128,6 +133,8 @@ export class Round implements PrepareCall, GuardedRound {
   #lastCallMs = 0;
   /** The near replicas. There are none unless the round is guarded. */
   #near: Slots = NO_SLOTS;
+  /** The replicas that get the prepare before the nearest ones. */
+  #preferred: Slots = NO_SLOTS;
   #guardedAccepts: GuardedAccepts | undefined;
   #wasChosen = false;
   /** When the chosen round began to wait for its near replicas, by the clock of `#lastCallMs`. */
@@ -219,9 +226,11 @@ export class Round implements PrepareCall, GuardedRound {
   /**
    * Sends the prepare to the nearest majority, and to one more replica for each that does not
    * promise. If `mayGuard` is set and a guard saves time, it is sent only to the near replicas.
+   * The `defenders` of an earlier round are asked first, so that this one finds their writes.
    */
-  prepare(mayGuard: boolean): void {
+  prepare(mayGuard: boolean, defenders: Slots): void {
     const { context } = this;
+    this.#preferred = defenders;
     this.#prepareSentAtMs = context.clock.monotonicMs();
     // Each first attempt adds to the budget that limits how many hedged calls this node sends.
     context.hedging.budget.deposit();
@@ -268,11 +277,13 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Sends the accept to all replicas. `decision` is set if the record holds a value of a
-   * transaction whose commit decision is still one accept short of a majority. A replica then
-   * stores the record only if it has accepted that decision too.
+   * Sends the accept to all replicas. `base` is the record on which the proposal builds.
+   *
+   * `decision` is set if the record holds a value of a transaction whose commit decision is still
+   * one accept short of a majority. A replica then stores the record only if it has accepted that
+   * decision too.
    */
-  propose(record: Uint8Array, decision?: AlmostChosen): void {
+  propose(record: Uint8Array, base: Uint8Array | undefined, decision?: AlmostChosen): void {
     // Replicas have promised exactly this ballot. A record with another version could hide what a
     // later round has chosen.
     invariant(
@@ -282,6 +293,9 @@ export class Round implements PrepareCall, GuardedRound {
     invariant(this.record === NO_BYTES, 'one ballot would be used for two records');
     this.#phase = 'accept';
     this.record = record;
+    // A round that skips the prepare phase builds on a chosen record.
+    const covered = this.prepared.oldestChange ?? (base && changedVersionOf(base));
+    if (covered !== undefined) this.replacesUpTo = encodeVersion(covered);
     const nowMs = this.context.clock.monotonicMs();
     this.#acceptSentAtMs = nowMs;
     this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
@@ -422,8 +436,11 @@ export class Round implements PrepareCall, GuardedRound {
         tally.recordFailed(slot);
         break;
       case 'refused':
-        if (isVersion(response.promised)) tally.recordPreempted(slot, response.promised);
-        else tally.recordRefused(slot);
+        if (!isVersion(response.promised)) tally.recordRefused(slot);
+        else {
+          tally.recordPreempted(slot, response.promised);
+          if (Buffer.compare(response.promised, this.ballot) < 0) this.defenders |= slotBit(slot);
+        }
         break;
       case 'unreachable':
         tally.recordRefused(slot);
@@ -618,9 +635,15 @@ export class Round implements PrepareCall, GuardedRound {
 
   /** Sends the prepare to the next available replica. Returns false if none is left. */
   #prepareNextReplica(): boolean {
+    return this.#prepareOneOf(this.#preferred) || this.#prepareOneOf(this.#route.all);
+  }
+
+  #prepareOneOf(slots: Slots): boolean {
+    const candidates = slots & ~this.#prepareSlots;
+    if (candidates === NO_SLOTS) return false;
     const nowMs = this.context.clock.monotonicMs();
     for (const slot of this.#route.readOrder(nowMs)) {
-      if (hasSlot(this.#prepareSlots, slot)) continue;
+      if (!hasSlot(candidates, slot)) continue;
       this.#prepareSlots |= slotBit(slot);
       const peer = this.#route.peers[slot] as PeerState;
       const unavailable = peer.unavailableReason(nowMs);

@@ -64,11 +64,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   readonly source = 'copy';
   /** True while hedged calls are being sent, so that traces can mark them. */
   isHedging = false;
-  /**
-   * Tells replicas that, if this read needs less than a majority, a later read may return an older
-   * value. They may then return the record of a committed stage that is not released yet.
-   */
-  readonly mayGoBack: boolean;
+  /** Below a majority, replicas may return the record of a committed stage that is not released. */
+  readonly mayGoBack = true;
   readonly #tally: ReadTally;
   /** The slots that were sent a read after the initial ones. */
   #followUpSlots: Slots = 0;
@@ -94,15 +91,15 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     /** How many times this read has been restarted. */
     private readonly restarts = 0,
     /**
-     * Whether the read needs less than a majority. Replicas then wait only briefly for a stage that
-     * has locked the key.
+     * Whether the read needs less than a majority, also of its zone. Replicas then wait only briefly
+     * for a stage that has locked the key.
      */
-    readonly isBelowMajority = target.needed < target.route.quorum,
+    readonly isBelowMajority = target.needed < target.route.quorum &&
+      target.operation.options.level !== 'LOCAL_QUORUM',
   ) {
     super(context, target, startedMs);
     for (let slot = 0; slot < this.peers.length; slot++) this.responses.push('not-asked');
     const { level, minVersion } = target.operation.options;
-    this.mayGoBack = level !== 'LOCAL_QUORUM';
     const needsAgreement = level === 'LINEARIZABLE';
     this.#tally = new ReadTally(
       target.needed,
@@ -428,8 +425,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   #respondStale(): void {
     this.context.inFlight.remove(this);
     const { minVersion } = this.operation.options;
+    const { newest } = this.#tally;
     this.operation.onResponse(
-      buildStaleResponse(this.#tally.newest, minVersion, this.buildReceipt()),
+      buildStaleResponse(newest && versionOf(newest), minVersion, this.buildReceipt()),
     );
   }
 

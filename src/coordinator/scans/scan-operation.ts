@@ -278,14 +278,14 @@ export class ScanOperation extends InFlightRequest {
         // The partitions for which the node sends full records.
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
-        // Below a majority, a replica waits only briefly for a stage that has locked a key.
+        // Below a majority, also of the zone, a replica waits only briefly for a stage.
         isBelowMajority:
           salvage ||
           (level !== 'QUORUM' &&
+            level !== 'LOCAL_QUORUM' &&
             this.plans.table.routes.some((one) => one.isBelowMajority(level, zone))),
-        // Whether a later read may return older values. If so, a replica that is read below a
-        // majority may return the records of committed stages that are not released yet.
-        mayGoBack: salvage || level !== 'LOCAL_QUORUM',
+        // It may then return the records of committed stages that are not released yet.
+        mayGoBack: true,
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,
       },

@@ -20,12 +20,14 @@ import {
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
 import { SUCCESS_RESPONSE, type NodeResponse, type PageResponse } from '../../io/messages/link.js';
 import type { HashedKey } from '../../io/messages/peer.js';
-import { buildRefusalResponse } from '../responses.js';
+import { buildRefusalResponse, buildStaleResponse } from '../responses.js';
 import {
   type CoordinatorContext,
   type IntentHandler,
   type RequestScope,
   type IntentWaiter,
+  lacksMinChange,
+  respondToOperation,
 } from '../context.js';
 import { checkDiskSpace } from '../writes/full-disks.js';
 import { startRead } from '../reads/read-operation.js';
@@ -190,11 +192,16 @@ export class TransactionCoordinator implements IntentHandler {
       operation.onResponse(response);
     } else if (!mustBeNewest || intent.write === undefined) {
       // The old value will do. An intent without a `write` only locks the key, and changes nothing.
-      operation.onResponse(stripIntent(key, response));
+      respondToOperation(this.context, operation, stripIntent(key, response));
     } else {
-      this.#run(operation, async (request) =>
-        stripIntent(key, await this.readPastIntent(intent, request)),
-      );
+      this.#run(operation, async (request) => {
+        const latest = await this.readPastIntent(intent, request);
+        const { record: found, receipt } = latest;
+        // The caller's retry finds the key without this intent.
+        if (found && hasIntent(found) && lacksMinChange(options, found))
+          return buildStaleResponse(changedVersionOf(found), options.minVersion, receipt);
+        return stripIntent(key, latest);
+      });
     }
   }
 
@@ -287,6 +294,7 @@ export class TransactionCoordinator implements IntentHandler {
     key: Uint8Array,
     ballotMustExceed: Version,
     scope: RequestScope,
+    missedWrite?: Uint8Array,
   ): Promise<NodeResponse> {
     try {
       if (isDecisionKey(key))
@@ -294,7 +302,7 @@ export class TransactionCoordinator implements IntentHandler {
       else
         await this.keyOperations.writeStep(
           key,
-          { step: { kind: 'settle' }, ballotMustExceed },
+          { step: { kind: 'settle' }, ballotMustExceed, missedWrite },
           scope,
         );
       return SUCCESS_RESPONSE;

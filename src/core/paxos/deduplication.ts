@@ -17,7 +17,12 @@ import {
 import { WriterTables } from './writer-tables.js';
 import { maxAcceptedWallMs } from '../clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
-import { compareVersions, higherVersion, type Version } from '../records/version.js';
+import {
+  compareVersions,
+  haveSameWriter,
+  higherVersion,
+  type Version,
+} from '../records/version.js';
 
 // A table holds only a few requests. If an evicted request looked new, its retry would take effect
 // twice. So the table's *floor* rises to the highest evicted id, and an unlisted id at or below the
@@ -144,11 +149,8 @@ export function hasChangedAfter(dedupTable: Uint8Array, id: Version, untilMs: nu
 }
 
 /** Whether the listed request is a serial one of the client that sent request `id`. */
-function isSerialOfWriter(
-  { id: { writerHi, writerLo }, result }: DedupEntry,
-  id: Version,
-): boolean {
-  return (result & SERIAL_FLAG) !== 0 && writerHi === id.writerHi && writerLo === id.writerLo;
+function isSerialOfWriter(entry: DedupEntry, id: Version): boolean {
+  return (entry.result & SERIAL_FLAG) !== 0 && haveSameWriter(entry.id, id);
 }
 
 /**

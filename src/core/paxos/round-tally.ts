@@ -3,10 +3,16 @@
 
 import { invariant } from '../invariant.js';
 import { WriteTally } from '../quorums/write-tally.js';
-import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
-import { compareRecords } from '../records/record.js';
+import { compareHorizons, horizonVersion, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
+import { changedVersionOf, compareRecords } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from '../quorums/slots.js';
-import { compareBytesAt, readVersion, VERSION_BYTES, type Version } from '../records/version.js';
+import {
+  compareBytesAt,
+  compareVersions,
+  readVersion,
+  VERSION_BYTES,
+  type Version,
+} from '../records/version.js';
 
 // A CASPaxos round (Rystsov, arXiv 1802.07000) runs on the replicas of one key at one ballot. Only
 // one coordinator uses that ballot, and only for one record.
@@ -23,9 +29,7 @@ import { compareBytesAt, readVersion, VERSION_BYTES, type Version } from '../rec
 //
 // A plain write is an accept at its own version. It may skip the prepare, because it does not
 // depend on the old value. If a majority accepted it, every later prepare finds it. If only a
-// minority did, either a round finds it and it takes effect, or a round does not and a newer record
-// replaces it. So the coordinator of an acknowledged write that meets such a round applies the write
-// again, in a round of its own.
+// minority did, a round may miss it, and its replicas then defend it (missed-write.ts).
 //
 // A replica can lose its promises with its disk. It could then accept a lower ballot that it had
 // promised to reject. So a rebuild copies promises along with records. Suppose that n1 and n2
@@ -45,6 +49,7 @@ export class PrepareTally {
   /** For a decision's key: the version of each slot's stage. Sparse, and allocated on first use. */
   #stages: Uint8Array[] | undefined;
   #restarted: Slots = 0;
+  #outsideRecord: Uint8Array | undefined;
   /** The highest version that caused a replica to reject the ballot, if any. */
   preemptedBy: Uint8Array | undefined;
 
@@ -72,6 +77,11 @@ export class PrepareTally {
     this.#horizons[slot] = horizon;
     if (staged !== undefined) (this.#stages ??= [])[slot] = staged;
     if (hasRestarted) this.#restarted |= slotBit(slot);
+  }
+
+  /** Treats a plain write as if a promise had reported it. It must be below the ballot. */
+  addOutsideRecord(record: Uint8Array): void {
+    if (!isAtOrBelow(record, this.horizon)) this.#outsideRecord = record;
   }
 
   /**
@@ -137,7 +147,7 @@ export class PrepareTally {
    */
   get record(): Uint8Array | undefined {
     const { horizon } = this;
-    let newest: Uint8Array | undefined;
+    let newest = this.#outsideRecord;
     this.#forEachPromised((slot) => {
       const record = this.#records[slot];
       if (record === undefined) return;
@@ -146,6 +156,20 @@ export class PrepareTally {
       if (newest === undefined || compareRecords(record, newest) > 0) newest = record;
     });
     return newest;
+  }
+
+  /**
+   * The oldest last change among the replicas that have promised, or undefined if none has. An
+   * absent key counts as changed at the horizon.
+   */
+  get oldestChange(): Version | undefined {
+    let oldest: Version | undefined;
+    this.#forEachPromised((slot) => {
+      const record = this.#records[slot];
+      const changed = record ? changedVersionOf(record) : horizonVersion(this.horizon);
+      if (oldest === undefined || compareVersions(changed, oldest) < 0) oldest = changed;
+    });
+    return oldest;
   }
 
   /** The version of the stage that a majority has reported, if any. */
@@ -183,9 +207,9 @@ export class PrepareTally {
       .reduce<{ holders: number }>((a, b) => (b.holders > a.holders ? b : a), { holders: 0 });
   }
 
-  /** All records that were reported, by slot. */
+  /** All records that were reported. */
   get records(): readonly (Uint8Array | undefined)[] {
-    return this.#records;
+    return this.#outsideRecord ? [...this.#records, this.#outsideRecord] : this.#records;
   }
 
   #forEachPromised(visit: (slot: number) => void): void {

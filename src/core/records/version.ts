@@ -167,3 +167,8 @@ export function writeU32(out: Uint8Array, offset: number, value: number): void {
   out[offset + 2] = value >>> 8;
   out[offset + 3] = value;
 }
+
+/** Whether one process or connection has issued both versions. */
+export function haveSameWriter(a: Version, b: Version): boolean {
+  return a.writerHi === b.writerHi && a.writerLo === b.writerLo;
+}

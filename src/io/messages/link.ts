@@ -13,6 +13,7 @@ import type { ErrorCode, Outcome } from '../../core/errors.js';
 import type { DedupResultCode } from '../../core/paxos/dedup-table.js';
 import type { Member } from '../../core/cluster/placement.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
+import { WRITE_DEFENSE_FEATURE } from '../../core/paxos/missed-write.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 
 /**
@@ -97,6 +98,7 @@ export const KNOWN_FEATURES: readonly string[] = [
   STAGED_COMMITS_FEATURE,
   KEY_GROUPS_FEATURE,
   READMISSION_FEATURE,
+  WRITE_DEFENSE_FEATURE,
 ];
 
 /**
@@ -180,6 +182,11 @@ const RARE_DEFAULTS = {
    */
   maxLagMs: 0,
   /**
+   * For a get: `minVersion` is the version of a change, so a record that repeats an older value
+   * under a higher ballot does not meet it.
+   */
+  minIsChange: false,
+  /**
    * For a LINEARIZABLE put: the age of the client's oldest unfinished request for the key, or 0 if
    * there is none. For example, a put stamped at 1,500 ms sends 300 if one stamped at 1,200 ms is
    * unfinished. The key then keeps the results from 1,200 ms on, because those may be retried.
@@ -202,6 +209,11 @@ export interface CallOptions extends RareOptions {
   readonly zone: string;
   /** Whether to return a receipt, which lists how each replica responded. */
   readonly receipt: boolean;
+  /**
+   * For a fresh, plain put: asks for STALE if the coordinator's replica has a newer version. The
+   * client then stamps the write again.
+   */
+  readonly mayRestamp: boolean;
   /** For a get: the lowest acceptable version (16 bytes), or empty. */
   readonly minVersion: Uint8Array;
   /**
@@ -221,6 +233,7 @@ export interface CallOptions extends RareOptions {
 export const DEFAULT_CALL_OPTIONS: Omit<CallOptions, 'level'> = Object.freeze({
   zone: '',
   receipt: false,
+  mayRestamp: false,
   minVersion: NO_BYTES,
   requestId: NO_BYTES,
   expect: NO_BYTES,

@@ -163,6 +163,11 @@ export interface ApplyCall extends KeyCall {
    * Code that forwards a call must never drop the guard.
    */
   readonly guard?: AcceptGuard | undefined;
+  /**
+   * For an accept: the version (16 bytes) up to which the record may replace a plain write. If it is
+   * absent or empty, that is the record's last change. See core/paxos/missed-write.ts.
+   */
+  readonly replacesUpTo?: Uint8Array | undefined;
   onApplied(slot: number, response: ApplyResponse): void;
 }
 
@@ -224,7 +229,10 @@ export type PrepareResponse =
  * transaction's decision, and then returns the resulting record.
  */
 export interface ReadStrength {
-  /** Whether the read needs less than a majority. The replica then waits only briefly. */
+  /**
+   * Whether the read needs less than a majority, also of its zone. The replica then waits only
+   * briefly.
+   */
   readonly isBelowMajority?: boolean;
   /**
    * For a read below a majority: whether the caller accepts that a later read returns an older

@@ -5,11 +5,13 @@ import { isSynced } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { isSource } from '../../core/members/partition-states.js';
+import { missesWrite } from '../../core/paxos/missed-write.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
-import { compareRecords, versionOf } from '../../core/records/record.js';
+import { compareRecords, isPlainRecord, versionOf } from '../../core/records/record.js';
 import { encodeVersion } from '../../core/records/version.js';
 import { readFromPeer, type Peer } from '../../io/messages/peer.js';
 import { forEachConcurrently, untilAborted, type BlockedReason } from '../loop.js';
+import { isUsableResponse } from '../repair-source.js';
 import { runExchange } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import type { ListExchange } from './list-exchange.js';
@@ -18,6 +20,7 @@ import { AdaptiveTimeout } from './adaptive-timeout.js';
 
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
 const KEY_TIMEOUT_MS = 2_000;
+const CONCURRENT_KEYS = 64;
 /**
  * The maximum number of keys that `#pull` remembers as newer on the source. Beyond that, it cannot
  * verify a partition in which a copy was rejected, and leaves it for the next attempt.
@@ -32,7 +35,8 @@ const MAX_NEWER_KEYS = 4_096;
  * 1. `run` asks the sources which partitions they have (`collectReports`).
  * 2. `#pull` runs a one-way anti-entropy exchange with each source.
  * 3. If a copy was rejected, `#settleIfMissing` has a Paxos round decide the key.
- * 4. `run` checks that every partition was copied from enough sources (`isSynced`).
+ * 4. `#takeOverWrite` saves a source's plain write that a round on the new replicas has missed.
+ * 5. `run` checks that every partition was copied from enough sources (`isSynced`).
  */
 export class FinalSync {
   /** The signal of the last attempt. A different one means that the work was restarted. */
@@ -118,6 +122,7 @@ export class FinalSync {
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
     const newerOnSource: KeyDifference[] = [];
+    const mayMissWrite: KeyDifference[] = [];
     const ports = {
       self,
       keyGroups: self.keyGroups,
@@ -134,8 +139,11 @@ export class FinalSync {
       exact: true,
       signal,
       onDifference(_, difference) {
-        if (difference.winner === 'theirs' && newerOnSource.length < MAX_NEWER_KEYS)
+        const { winner, header, olderHeader } = difference;
+        if (winner === 'theirs' && newerOnSource.length < MAX_NEWER_KEYS)
           newerOnSource.push(difference);
+        if (winner === 'own' && olderHeader && isPlainRecord(olderHeader) && !isPlainRecord(header))
+          mayMissWrite.push(difference);
       },
     });
     if (result.end !== 'complete') return [];
@@ -150,7 +158,32 @@ export class FinalSync {
       const wasAnyMissing = arePresent.includes(false);
       if (corrupt > 0 || mayHaveUncheckedKeys || wasAnyMissing) done.delete(partition);
     }
+    await forEachConcurrently(mayMissWrite, CONCURRENT_KEYS, async (difference) => {
+      signal.throwIfAborted();
+      const partition = partitionOf(difference.keyHash);
+      if (!(await this.#takeOverWrite(layout, from, difference))) done.delete(partition);
+    });
     return [...done];
+  }
+
+  /**
+   * Returns true if this replica's record covers the source's older plain write. Otherwise it runs
+   * a round with that write and returns false, because a former replica can no longer defend it.
+   */
+  async #takeOverWrite(layout: Layout, source: Peer, difference: KeyDifference): Promise<boolean> {
+    const { replica, clock, settle } = this.ports;
+    const { key, keyHash, header, olderHeader } = difference;
+    const deadlineMs = clock.monotonicMs() + KEY_TIMEOUT_MS;
+    const call = { key, keyHash, deadlineMs, placementVersion: layout.placement.version };
+    const readRecord = async (peer: Peer): Promise<Uint8Array | undefined> => {
+      const response = await readFromPeer(peer, 'record', call);
+      const isFound = response.kind === 'found' && isUsableResponse(response, keyHash);
+      return isFound ? response.record : undefined;
+    };
+    const own = await readRecord(replica);
+    if (own !== undefined && !missesWrite(own, olderHeader as Uint8Array)) return true;
+    await settle(key, encodeVersion(versionOf(header)), deadlineMs, await readRecord(source));
+    return false;
   }
 
   /**

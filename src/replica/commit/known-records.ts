@@ -94,6 +94,7 @@ export class KnownRecords {
   /** Loads the key index in the background, and reports whether it is complete. */
   readonly indexLoader: KeyIndexLoader;
   readonly #recordCache: RecordRing;
+  readonly #peeked = new Uint8Array(HEADER_BYTES);
   /** Tells whether a key has changed since a given {@link changeSeq}. */
   readonly #changeTimes = new ChangeTimes();
   /** The group that is being committed. A read may see its keys before or after the change. */
@@ -205,6 +206,16 @@ export class KnownRecords {
   copyHeader(key: Uint8Array, keyHash: KeyHash, target: Uint8Array): number | undefined {
     if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.copyHeader(key, target);
+  }
+
+  /**
+   * Returns the header of the key's newest record that is synced, also in a stage, or undefined if it
+   * is not in memory. A batch in flight does not count. The next call overwrites the result.
+   */
+  peekHeader(key: Uint8Array, keyHash: KeyHash): Uint8Array | undefined {
+    const staged = this.stages.findSynced({ key, keyHash });
+    if (staged !== undefined) return staged.record;
+    return this.index.copyHeader(key, this.#peeked) === undefined ? undefined : this.#peeked;
   }
 
   /** Like {@link copyHeader}, for a batch of keys. See {@link KeyIndex.copyHeaders}. */

@@ -150,14 +150,15 @@ class OutgoingOperation extends OutgoingCall {
 
   message(id: number, timeoutMs: number): OutgoingMessage {
     const { call } = this;
-    const { options } = call;
+    const { options, fresh } = call;
     return {
       id,
       kind: KIND_ON_WIRE[call.kind],
       timeoutMs,
       key: call.key,
       record: call.record,
-      fresh: call.fresh,
+      fresh,
+      mayRestamp: fresh && options.mayRestamp,
       consistency: consistencyToWire(options.level),
       zone: options.zone,
       receipt: options.receipt,
@@ -183,6 +184,7 @@ class OutgoingOperation extends OutgoingCall {
       isBatchablePut(call) &&
       isBatchablePut(other) &&
       call.fresh === other.fresh &&
+      call.options.mayRestamp === other.options.mayRestamp &&
       call.options.maxLagMs === other.options.maxLagMs &&
       call.options.level === other.options.level &&
       call.options.zone === other.options.zone;

@@ -117,7 +117,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
     peer: CallCarrier,
     readonly call: Exhaustive<
       ApplyCall,
-      CommonField | 'record' | 'source' | 'horizon' | 'guard' | 'onApplied'
+      CommonField | 'record' | 'source' | 'horizon' | 'guard' | 'replacesUpTo' | 'onApplied'
     >,
     readonly slot: number,
   ) {
@@ -126,6 +126,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, record, source, horizon, guard, placementVersion, traceparent } = this.call;
+    const version = this.call.replacesUpTo ?? null;
     // A guard makes a Paxos accept conditional. The caller is one vote short of a majority, and the
     // receiver stores the record only if it can cast that vote itself. A stage has a guard too, of
     // which only `seenCommit` is set.
@@ -136,6 +137,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
         timeoutMs,
         key,
         record,
+        version,
         fence: guard.horizon,
         placementVersion,
         traceparent,
@@ -149,7 +151,8 @@ export class OutgoingApply extends OutgoingReplicaCall {
       };
     }
     const kind = APPLY_KINDS[source];
-    return { id, kind, timeoutMs, key, record, fence: horizon, placementVersion, traceparent };
+    const fence = horizon;
+    return { id, kind, timeoutMs, key, record, version, fence, placementVersion, traceparent };
   }
 
   /**

@@ -7,6 +7,7 @@
 // - `inTurn`: the client sends its LINEARIZABLE puts for this key one at a time.
 // - `lockAge`: asks how long a lock's record has been unchanged.
 // - `maxLagMs`: how far the write's timestamp may be behind the node's clock.
+// - `minIsChange`: a read's minimum version is that of a change.
 // - `openMs`: the time from the client's oldest unfinished request for this key to this request.
 // - `probe`: marks a get with which the SDK tests the node.
 
@@ -32,7 +33,14 @@ export type Exhaustive<T, Handled extends keyof T> = keyof T extends Handled ? T
 
 /** The options that are encoded individually. All others belong to `RareOptions`. */
 type CommonOption =
-  'level' | 'zone' | 'receipt' | 'minVersion' | 'requestId' | 'expect' | 'traceparent';
+  | 'level'
+  | 'zone'
+  | 'receipt'
+  | 'mayRestamp'
+  | 'minVersion'
+  | 'requestId'
+  | 'expect'
+  | 'traceparent';
 
 /** `CallOptions`, with a compile-time check that every option is either common or rare. */
 type WireOptions = Exhaustive<CallOptions, CommonOption | keyof RareOptions>;
@@ -44,12 +52,19 @@ type WireOptions = Exhaustive<CallOptions, CommonOption | keyof RareOptions>;
 export function hasRareOptions(
   options: Exhaustive<
     RareOptions,
-    'add' | 'addWithTtl' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'openMs' | 'probe'
+    'add' | 'addWithTtl' | 'inTurn' | 'lockAge' | 'maxLagMs' | 'minIsChange' | 'openMs' | 'probe'
   >,
 ): boolean {
-  const { add, addWithTtl, inTurn, lockAge, maxLagMs, openMs, probe } = options;
+  const { add, addWithTtl, inTurn, lockAge, maxLagMs, minIsChange, openMs, probe } = options;
   return (
-    add !== 0 || addWithTtl !== 0 || inTurn || lockAge || maxLagMs !== 0 || openMs !== 0 || probe
+    add !== 0 ||
+    addWithTtl !== 0 ||
+    inTurn ||
+    lockAge ||
+    maxLagMs !== 0 ||
+    minIsChange ||
+    openMs !== 0 ||
+    probe
   );
 }
 
@@ -59,7 +74,7 @@ export function pickRareOptions(from: RareOptions): RareOptions {
 }
 
 /**
- * Returns whether a put sets no options other than its consistency level, zone and `maxLagMs`. Only
+ * Returns whether a put sets no options other than its consistency level, zone, `mayRestamp` and `maxLagMs`. Only
  * such puts can be batched.
  */
 export function isPlainPut(options: WireOptions): boolean {
@@ -90,6 +105,7 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
     level,
     zone: call.zone,
     receipt: call.receipt,
+    mayRestamp: call.mayRestamp,
     minVersion: isOutcomeQuery ? NO_BYTES : version,
     requestId: isOutcomeQuery ? version : NO_BYTES,
     expect: call.expect,
@@ -99,6 +115,7 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
     inTurn: call.inTurn,
     lockAge: call.lockAge,
     maxLagMs: call.maxLagMs,
+    minIsChange: call.minIsChange,
     openMs: call.openMs,
     probe: call.probe,
   };

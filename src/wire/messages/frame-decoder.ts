@@ -119,6 +119,8 @@ function readCall(reader: ChunkReader): v1.Call {
     addWithTtl: 0,
     seenCommit: 0,
     mayGoBack: false,
+    mayRestamp: false,
+    minIsChange: false,
   };
   const bytesAfter = reader.enter();
   while (reader.hasMore) {
@@ -150,6 +152,8 @@ function readCall(reader: ChunkReader): v1.Call {
       case 192: call.addWithTtl = reader.sint64(); break;
       case 200: call.seenCommit = reader.uint64(); break;
       case 208: call.mayGoBack = reader.bool(); break;
+      case 216: call.mayRestamp = reader.bool(); break;
+      case 224: call.minIsChange = reader.bool(); break;
       default: reader.skip(tag);
     }
   }

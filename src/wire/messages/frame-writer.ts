@@ -51,7 +51,7 @@ export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body' | keyo
 // a field is missing here. List a new field only after `addCall` writes it.
 type Envelope = 'id' | 'kind' | 'timeoutMs' | 'traceparent' | '$unknowns';
 type Payload = 'key' | 'record' | 'version' | 'body' | 'expect';
-type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'rare';
+type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'mayRestamp' | 'rare';
 type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit' | 'mayGoBack';
 
 /** A response to be written into a frame. Its data must not change until it has been written. */
@@ -112,6 +112,9 @@ const COMMIT_COUNTER_TAG = 24;
 const ENCODED_FRESH_FIELD = Uint8Array.of(0x98, 1, 1);
 /** The encoding of `Call.mayGoBack = true`, in the same form. */
 const ENCODED_MAY_GO_BACK_FIELD = Uint8Array.of(0xd0, 1, 1);
+/** The encoding of `Call.mayRestamp = true`, in the same form. */
+const ENCODED_MAY_RESTAMP_FIELD = Uint8Array.of(0xd8, 1, 1);
+const NO_FIELDS: OutgoingMessage = {};
 /** The size of a boolean field that is true: a one-byte tag and the value 1. */
 const TRUE_FIELD_BYTES = 2;
 
@@ -166,12 +169,13 @@ export class FrameWriter {
   ): void {
     // Messages have many shapes, so each field is read only once.
     const { id, kind, timeoutMs, key, record, version, consistency, receipt, body } = message;
-    const { traceparent, placementVersion, fence, expect, above, seenCommit, mayGoBack } = message;
-    const { rare, fresh = false } = message;
+    const { traceparent, placementVersion, fence, expect, above, rare } = message;
+    // With rare options, the generated encoder writes these fields too, because their numbers mingle.
+    const { fresh, seenCommit, mayGoBack, mayRestamp } = rare ? NO_FIELDS : message;
     const zone = message.zone ? Buffer.from(message.zone) : undefined;
     // The pre-encoded `fresh` flag and rare options, which are copied into the message as they are.
-    let extraFields: ArrayLike<number> = fresh ? ENCODED_FRESH_FIELD : NO_BYTES;
-    if (rare) extraFields = v1.Call.encode({ ...pickRareOptions(rare), fresh }).finish();
+    let extraFields: ArrayLike<number> = fresh === true ? ENCODED_FRESH_FIELD : NO_BYTES;
+    if (rare) extraFields = encodeWithRareOptions(message, rare);
     const size =
       numberSize(id) +
       numberSize(kind) +
@@ -191,6 +195,7 @@ export class FrameWriter {
       // The extra byte is for this field's two-byte tag.
       (seenCommit ? 1 + numberSize(seenCommit) : 0) +
       (mayGoBack === true ? ENCODED_MAY_GO_BACK_FIELD.length : 0) +
+      (mayRestamp === true ? ENCODED_MAY_RESTAMP_FIELD.length : 0) +
       extraFields.length;
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(record));
     let offset = this.#length;
@@ -220,6 +225,10 @@ export class FrameWriter {
     if (mayGoBack === true) {
       out.set(ENCODED_MAY_GO_BACK_FIELD, offset);
       offset += ENCODED_MAY_GO_BACK_FIELD.length;
+    }
+    if (mayRestamp === true) {
+      out.set(ENCODED_MAY_RESTAMP_FIELD, offset);
+      offset += ENCODED_MAY_RESTAMP_FIELD.length;
     }
     this.#length = offset;
   }
@@ -368,4 +377,11 @@ export function addGrpcPrefix(bytes: Uint8Array): Buffer {
   const prefix = Buffer.alloc(MESSAGE_PREFIX_BYTES);
   prefix.writeUInt32BE(bytes.length, 1);
   return Buffer.concat([prefix, bytes]);
+}
+
+/** Encodes the fields from number 17 on. */
+function encodeWithRareOptions(message: OutgoingMessage, rare: RareOptions): Uint8Array {
+  const { fresh = null, seenCommit = null, mayGoBack = null, mayRestamp = null } = message;
+  const fields = { ...pickRareOptions(rare), fresh, seenCommit, mayGoBack, mayRestamp };
+  return v1.Call.encode(fields).finish();
 }

@@ -114,7 +114,13 @@ class KvService {
     const minVersion = requestedMinVersion
       ? encodeVersion(versionFromWire(requestedMinVersion, 'min_version'))
       : NO_BYTES;
-    const options = { level: requireConsistency(request.consistency), zone, receipt, minVersion };
+    const options = {
+      level: requireConsistency(request.consistency),
+      zone,
+      receipt,
+      minVersion,
+      minIsChange: true,
+    };
     const response = await this.#execute({ kind: 'get', key, options }, context);
     return { ...entryToWire(response.record), receipt: receiptOrNull(response.receipt) };
   }

@@ -145,7 +145,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
         return this.#applyCopy(call, channel);
       // The next three are the Paxos phases of a LINEARIZABLE request.
       case v1.CallKind.CALL_ACCEPT:
-        return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), UNUSED_SLOT);
+        return this.#accept(call, channel);
       case v1.CallKind.CALL_GUARDED_ACCEPT:
         return this.#applyGuarded(call, channel, 'accept');
       case v1.CallKind.CALL_PREPARE:
@@ -210,6 +210,12 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), UNUSED_SLOT);
   }
 
+  #accept(call: v1.Call, channel: CallSource): void {
+    const invalid = checkOptionalBytes('version', call.version, VERSION_BYTES);
+    if (invalid !== undefined) return this.refuse(channel, call, invalid);
+    this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), UNUSED_SLOT);
+  }
+
   /**
    * Handles a conditional ("guarded") Paxos accept, which saves a round trip. Suppose that
    * coordinator n1 lacks one vote of a majority. Instead of waiting, n1 sends the accept to n2 at
@@ -229,6 +235,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   #applyGuarded(call: v1.Call, channel: CallSource, source: 'accept' | 'stage'): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
     const invalid =
+      checkOptionalBytes('version', call.version, VERSION_BYTES) ??
       checkOptionalBytes('expect', base, HEADER_BYTES) ??
       checkOptionalBytes('fence', horizon, HORIZON_BYTES);
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
@@ -343,6 +350,7 @@ abstract class IncomingCall {
 class IncomingApply extends IncomingCall implements ApplyCall {
   readonly record: Uint8Array;
   readonly horizon: Uint8Array;
+  readonly replacesUpTo: Uint8Array;
 
   constructor(
     host: PeerChannelHost,
@@ -355,6 +363,7 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     super(host, call, channel);
     this.record = call.record;
     this.horizon = call.fence;
+    this.replacesUpTo = call.version;
   }
 
   /**

@@ -5,9 +5,16 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { PutOptions } from '../../../src/client/api/types/options.js';
+import { WRITE_DEFENSE_FEATURE } from '../../../src/core/paxos/missed-write.js';
+import { isPlainRecord } from '../../../src/core/records/record.js';
+import { DELETE } from '../../../src/index.js';
+import { NodeFeatures } from '../../../src/replica/membership/node-features.js';
+import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { REGION_ROUND_TRIP_MS } from '../../sim/world/regions.js';
+import { replacing, withChangingCluster } from '../membership/changing-cluster.js';
 import { inRegions } from '../regions/stage.js';
+import { around } from '../transactions/interference.js';
 import { cutOff, heal } from './faults.js';
 import { connectOnlyTo, keepDistantKeyUnstaged, resultOf } from './requests.js';
 
@@ -95,21 +102,128 @@ describe('a write at LOCAL_QUORUM outlasts the check of an intent from another r
     }));
 });
 
-// The manual lists this among the exceptions to the guarantees.
-test.each([
-  { rival: undefined, value: 'new' },
-  { rival: RIVALS['a failed cas'], value: 'old' },
-])('a write on a node that is cut off is lost only to a round: the key ends as $value', (row) =>
+/** Leaves n3 cut off, with a write of `k` at ONE that the rival on n1 and n2 has missed. An empty `old` stands for an absent key. */
+async function missWrite(sim: SimCluster, rival: Rival, old = 'old') {
+  keepDistantKeyUnstaged();
+  const { kv: writer } = await connectOnlyTo(sim, 'n3');
+  const { kv: other } = await connectOnlyTo(sim, 'n1');
+  await (old === '' ? writer.delete('k', ALL) : writer.put('k', old, ALL));
+  cutOff(sim, 'n3');
+  const { version } = await writer.put('k', 'new', ONE);
+  await sim.sleep(1_000);
+  await rival(other, 'k');
+  return { writer, other, version };
+}
+
+const ALL = { consistency: 'ALL' } as const;
+const ONE = { consistency: 'ONE' } as const;
+const failCas = RIVALS['a failed cas'];
+
+describe('a write on a node that is cut off', () => {
+  test.each(Object.entries(RIVALS))('outlasts %s and a restart, without any read', (_, rival) =>
+    withSimCluster(3, {}, async (sim) => {
+      const { other } = await missWrite(sim, rival);
+      sim.machine('n3').crash(/* powerLoss */ true);
+      heal(sim);
+      await sim.sleep(60_000);
+      sim.machine('n3').crash(/* powerLoss */ true);
+      expect(await other.get('k')).toBe('new');
+    }),
+  );
+
+  test.each(['ALL', 'LINEARIZABLE'] as const)(
+    'is found by the first %s read that needs its node',
+    (consistency) =>
+      withSimCluster(3, {}, async (sim) => {
+        const { other } = await missWrite(sim, failCas);
+        around(PromisedBallots, 'collectUnsettled', () => []);
+        heal(sim);
+        await sim.sleep(5_000);
+        if (consistency === 'LINEARIZABLE') sim.machine('n2').crash(/* powerLoss */ true);
+        expect(await other.get('k', { consistency })).toBe('new');
+      }),
+  );
+
+  test('is not skipped by a read with its version, or by a session that has seen it', () =>
+    withSimCluster(3, {}, async (sim) => {
+      const { writer, other, version } = await missWrite(sim, failCas);
+      const session = writer.session();
+      expect(await session.get('k')).toBe('new');
+      const token = await session.token();
+      const read = () => [
+        other.get('k', { ...ONE, minVersion: version }),
+        other.session({ token }).get('k'),
+      ];
+      expect(await Promise.all(read().map(resultOf))).toEqual(['STALE', 'STALE']);
+      heal(sim);
+      await sim.until(() => sim.node('n1').coordinator.canReach('n3'));
+      expect(await Promise.all(read())).toEqual(['new', 'new']);
+    }));
+
+  test('is taken over when its node leaves the cluster', () =>
+    withChangingCluster({}, async (sim) => {
+      const { other } = await missWrite(sim, failCas);
+      around(PromisedBallots, 'collectUnsettled', () => []);
+      heal(sim);
+      await sim.sleep(5_000);
+      await sim.change(replacing('n3', 'n4'));
+      expect(await other.get('k', ALL)).toBe('new');
+    }));
+
+  test.each<[string, string, (kv: Kv<string>) => Promise<unknown>]>([
+    ['an update deletes it', '', (kv) => kv.atomic('k', () => DELETE)],
+    ['an update of two keys deletes it', '', (kv) => kv.atomic(['k', 'b'], () => [DELETE, 'x'])],
+    [
+      'a transaction deletes it',
+      '',
+      (kv) => kv.transaction((tx) => tx.get('k').then(() => tx.delete('k'))),
+    ],
+    [
+      'a transaction puts the old value',
+      'old',
+      (kv) => kv.transaction((tx) => tx.get('k').then(() => tx.put('k', 'old'))),
+    ],
+  ])('is replaced if %s, although the key looked that way', (_, old, write) =>
+    withSimCluster(3, {}, async (sim) => {
+      const { other } = await missWrite(sim, write, old);
+      heal(sim);
+      await sim.sleep(10_000);
+      expect((await other.get('k', ALL)) ?? '').toBe(old);
+    }),
+  );
+});
+
+test('the delete of an absent key reports no change', () =>
   withSimCluster(3, {}, async (sim) => {
-    const { kv: writer } = await connectOnlyTo(sim, 'n3');
-    const { kv: other } = await connectOnlyTo(sim, 'n1');
-    await writer.put('k', 'old', { consistency: 'ALL' });
-    cutOff(sim, 'n3');
-    await writer.put('k', 'new', { consistency: 'ONE' });
-    await sim.sleep(1_000);
-    await row.rival?.(other, 'k');
-    heal(sim);
-    await sim.sleep(10_000);
-    expect(await other.get('k', { consistency: 'ALL' })).toBe(row.value);
-  }),
-);
+    const kv = await sim.connect();
+    const unchanged = { version: undefined, changed: false };
+    expect(await kv.atomic('a', () => DELETE)).toMatchObject(unchanged);
+    expect(await kv.atomic(['a', 'b'], () => [DELETE, DELETE])).toMatchObject({
+      ...unchanged,
+      versions: [undefined, undefined],
+    });
+  }));
+
+test('a session reads on while a replica is down, after rounds that changed nothing', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const { kv } = await connectOnlyTo(sim, 'n1');
+    await kv.put('k', 'old', ALL);
+    sim.machine('n3').crash(/* powerLoss */ true);
+    const session = kv.session();
+    for (let round = 0; round < 3; round++) {
+      await failCas(kv, 'k');
+      expect(await session.get('k')).toBe('old');
+    }
+  }));
+
+test('during an upgrade, the coordinator defends a write for replicas of the old release', () =>
+  withSimCluster(3, {}, async (sim) => {
+    around(NodeFeatures, 'featuresSupportedBy', (list, [id]) =>
+      list(id)?.filter((name) => name !== WRITE_DEFENSE_FEATURE),
+    );
+    around(PromisedBallots, 'checkWrite', (check, [call, current]) =>
+      check(call, current && isPlainRecord(current) ? undefined : current),
+    );
+    const race = { via: ['n3', 'n1'], options: ONE, spreadMs: 2 } as const;
+    expect(await findLostWrites(sim, failCas, race)).toEqual([]);
+  }));

@@ -26,7 +26,7 @@ import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { around, pauseBeforeDecision, refusals } from '../transactions/interference.js';
-import { ALL, KEYS, NEW, OLD, setUpUpdate } from './safeguards.js';
+import { ALL, KEYS, NEW, setUpUpdate } from './safeguards.js';
 import {
   commit,
   commitUnreleased,
@@ -239,13 +239,22 @@ test('a salvage does not wait for the decision of an intent that one replica lac
       expect(await salvage(kv.with({ zone, consistency: 'ALL' }))).toEqual(['a=old', 'b=old']);
   }));
 
-test('a LOCAL_QUORUM read sees only released records, because its result must survive a restart', () =>
+test('a LOCAL_QUORUM read sees a committed stage that cannot be released', () =>
   onNodes('abc', async (sim) => {
+    const kv = (await sim.connect()).with({ consistency: 'LOCAL_QUORUM', zone: 'b' });
     await commitThenFail(sim, await setUpUpdate(sim));
-    expect([
-      await read(sim, 'n1', KEYS, { level: 'LOCAL_ONE', zone: 'b' }),
-      await read(sim, 'n1', KEYS, { level: 'LOCAL_QUORUM', zone: 'b' }),
-    ]).toEqual([NEW, OLD]);
+    expect(await read(sim, 'n1', KEYS, { level: 'LOCAL_QUORUM', zone: 'b' })).toEqual(NEW);
+    expect(await listOf(kv.scan())).toEqual(['a=new', 'b=new']);
+  }));
+
+test('a LOCAL_QUORUM read waits for the decision of a stage that its zone has voted for', () =>
+  onNodes('abc', async (sim) => {
+    const kv = (await sim.connect()).with({ consistency: 'LOCAL_QUORUM', zone: 'b' });
+    const resume = await commitUnreleased(sim, await setUpUpdate(sim));
+    const reads = Promise.all([kv.getMany(KEYS), listOf(kv.scan())]);
+    await sim.sleep(SLOW_READ_MS);
+    resume();
+    expect(await reads).toEqual([NEW, ['a=new', 'b=new']]);
   }));
 
 test('a salvage saves everything but an undecided transaction, from the newest replica', () =>

@@ -85,7 +85,7 @@ export function withoutEarlyResolution(): void {
 /** All rounds are ordinary ones, as with five replicas. */
 export function withoutGuards(): void {
   withoutEarlyResolution();
-  around(Round, 'prepare', (prepare) => prepare(false));
+  around(Round, 'prepare', (prepare, [, defenders]) => prepare(false, defenders));
 }
 
 /** Pauses the next commit when only its first key has the new value. */

@@ -1,6 +1,7 @@
 /** Each law by its name, in the few words that a report gives. ../README.md has them in full. */
 export const LAWS = {
   'no-lost-writes': 'no acknowledged write is lost',
+  'no-erased-writes': 'a request that changes nothing erases no write',
   'fresh-reads': 'reads are fresh and never go backwards',
   'genuine-reads': 'nothing is read that was never written',
   'equal-replicas': 'after healing all replicas are equal',

@@ -250,6 +250,13 @@ export class SimClient extends RecordedClient {
     return this.#world.writePairs.step(this.#withOwnCoordinator(1_000), this.stream);
   }
 
+  writeWeakly(): Promise<void> {
+    const { weakWrites, kernel, shape } = this.#world;
+    // The zone selects the coordinator, so that rounds of different nodes compete.
+    const kv = this.connected().with({ timeoutMs: 30, zone: this.stream.pick(shape.members).zone });
+    return weakWrites.step(kv, this.stream, kernel);
+  }
+
   /**
    * If all clients preferred the same coordinator, coordinators would compete only after faults. So
    * in odd seeds each client prefers a zone.

@@ -286,6 +286,9 @@ export const WORKLOADS = {
   /** A write through any API, and then another one that must replace it. */
   'write-pairs': forever((client) => client.writePair()),
 
+  /** Writes at less than a majority, among requests that change nothing. */
+  'weak-writes': forever((client) => client.writeWeakly()),
+
   /** Takes and releases one shared lock. Sometimes the client dies while it holds the lock. */
   locks: async (client, _shape, isRunning) => {
     const { stream } = client;
@@ -327,6 +330,7 @@ export const COMMON_WORKLOADS = (Object.keys(WORKLOADS) as WorkloadName[]).filte
       'one-key',
       'pipelines',
       'write-pairs',
+      'weak-writes',
       'regional',
       'large-values',
     ].includes(name) && !name.endsWith('transfers'),

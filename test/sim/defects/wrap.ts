@@ -25,7 +25,7 @@ export function withAlteredApplyResponses(
 
 /** The fields of a call, without its response callback. */
 export function termsOf(call: ApplyCall): Omit<ApplyCall, 'onApplied'> {
-  const { key, keyHash, record, source, horizon, guard } = call;
+  const { key, keyHash, record, source, horizon, guard, replacesUpTo } = call;
   const { deadlineMs, placementVersion, traceparent } = call;
   return {
     key,
@@ -34,6 +34,7 @@ export function termsOf(call: ApplyCall): Omit<ApplyCall, 'onApplied'> {
     source,
     horizon,
     guard,
+    replacesUpTo,
     deadlineMs,
     placementVersion,
     traceparent,

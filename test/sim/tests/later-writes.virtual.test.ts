@@ -8,6 +8,7 @@
 import { describe, expect, test } from 'vitest';
 import { Connection } from '../../../src/client/connection/connection.js';
 import { OutcomeQuery } from '../../../src/client/requests/requests.js';
+import { LocalReplica } from '../../../src/replica/local-replica.js';
 import { around } from '../../features/transactions/interference.js';
 import type { Violation } from '../check/evidence.js';
 import { lawsOf } from '../check/laws.js';
@@ -60,6 +61,8 @@ describe('a write that follows a successful write of the same connection', () =>
     // `observe` advances the client's clock past a version. Skip it while the SDK handles the
     // response to its query whether an earlier write took effect.
     let isQuery = false;
+    // The coordinators would otherwise refuse the low stamps, and so hide the defect.
+    around(LocalReplica, 'peekHeader', () => undefined);
     around(Connection, 'observe', (observe, [version]) => (isQuery ? undefined : observe(version)));
     around(OutcomeQuery, 'onResponse', (onResponse, given) => {
       isQuery = true;

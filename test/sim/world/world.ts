@@ -49,6 +49,7 @@ import { Network } from './network.js';
 import { HorizonWatch } from '../check/horizon-watch.js';
 import { CounterWatch } from '../check/counter-watch.js';
 import { OneKey } from '../clients/one-key.js';
+import { WeakWrites } from '../clients/weak-writes.js';
 import { WritePairs } from '../clients/write-pairs.js';
 import { Pipelines } from '../clients/pipelines.js';
 import { LockWatch } from '../check/lock-watch.js';
@@ -104,6 +105,7 @@ export class World {
   );
   readonly pipelines = new Pipelines();
   readonly writePairs = new WritePairs();
+  readonly weakWrites = new WeakWrites();
   readonly oneKey = new OneKey(() => this.kernel.nowMs);
   /** False once a clock has been further off than is allowed. */
   clocksSane = true;

@@ -101,6 +101,8 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
           openMs: 30,
           lockAge: true,
           probe: true,
+          mayRestamp: true,
+          minIsChange: true,
         };
         const record = recordOf('k', 'v', 5);
         const answer: Required<Omit<NodeResponse, 'isUnsent'>> = {
@@ -145,7 +147,7 @@ export function describeLink(name: string, withFixture: WithContractFixture): vo
           DEFAULT_CALL_OPTIONS,
         ) as (keyof typeof DEFAULT_CALL_OPTIONS)[]) {
           const one = { ...DEFAULT_CALL_OPTIONS, level: options.level, [option]: options[option] };
-          const call = new Call('k', { options: one });
+          const call = new Call('k', { options: one, fresh: true });
           link.send(call);
           await fixture.until(() => call.answers.length > 0);
           expect(coordinator.executed.at(-1)?.options).toEqual(one);

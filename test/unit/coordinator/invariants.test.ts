@@ -70,7 +70,7 @@ test('with a planted defect that ends a read too early, the read fails instead o
 test('with a planted defect that proposes a record without the ballot as its version, no accept is sent', async () => {
   const cluster = await Cluster.start();
   vi.spyOn(Round.prototype, 'propose').mockImplementationOnce(function (this: Round) {
-    this.propose(recordFor('b', cluster.id()));
+    this.propose(recordFor('b', cluster.id()), /* base */ undefined);
   });
   expect(await cluster.put(0, 'a')).toMatchObject({ code: 'INTERNAL', outcome: 'none' });
   expect(cluster.accepts).toBe(0);

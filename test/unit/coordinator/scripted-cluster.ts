@@ -6,6 +6,7 @@ import type {
 import { HedgePolicy } from '../../../src/coordinator/peers/hedge-policy.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
+import { confirmMinVersion } from '../../../src/coordinator/reads/confirm-min-version.js';
 import { LinearRounds } from '../../../src/coordinator/paxos/linear-rounds.js';
 import type { PeerState } from '../../../src/coordinator/peers/peer-state.js';
 import { startRead } from '../../../src/coordinator/reads/read-operation.js';
@@ -180,9 +181,10 @@ export class ScriptedCluster {
       rounds: {
         read: (target) => this.rounds.read(target),
         write: (target, outcome, above) => this.rounds.write(target, outcome, above),
-        complete: (target) => this.rounds.complete(target),
       },
+      confirmMinVersion: (operation, record) => confirmMinVersion(this.context, operation, record),
       intents: {
+        settle: () => Promise.resolve(),
         givesUpOnMissing: () => false,
         completeRead: (operation, answer) => operation.onResponse(answer),
         waitFor: (_intent, waiter, scope) =>

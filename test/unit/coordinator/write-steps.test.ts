@@ -184,52 +184,11 @@ describe('a write', () => {
   });
 });
 
-// A write at ONE has its response after n1 has stored it.
-describe('an acknowledged write', () => {
-  const recordOfRound = recordAt('k', 'old', -50, { dedupTable: encodeDedupTable(ZERO_VERSION) });
-
-  test.each([
-    ['a promise blocks it afterwards', [APPLIED, preempted(5)]],
-    ['a replica keeps the record of a round', [APPLIED, kept(recordOfRound)]],
-    ['a promise has blocked it before', [preempted(5), APPLIED]],
-    ['promises block it on two replicas', [APPLIED, preempted(5), preempted(5)]],
-  ])('is looked for on a majority, once, if %s', async (_, responses) => {
-    const cluster = await ScriptedCluster.start();
-    const put = cluster.write(RECORD, { level: 'ONE' });
-    await cluster.calls();
-    await respondInOrder(cluster, responses);
-    expect([await cluster.calls(), put.answers]).toEqual([
-      'record n1, header n2',
-      [SUCCESS_RESPONSE],
-    ]);
-  });
-
-  test.each([
-    ['a majority has it', [APPLIED, APPLIED, preempted(5)]],
-    ['replicas refuse it for other reasons', [APPLIED, BUSY, BUSY]],
-  ])('causes no more calls if %s', async (_, responses) => {
-    const cluster = await ScriptedCluster.start();
-    cluster.write(RECORD, { level: 'ONE' });
-    await respondInOrder(cluster, responses);
-    expect(await cluster.calls()).toBe('write n1 n2 n3');
-  });
-
-  test.each([
-    ['until a majority has it', { responses: [APPLIED], isDelayed: true }],
-    ['while it is completed', { responses: [APPLIED, preempted(5)], isDelayed: true }],
-    ['no longer once a majority has it', { responses: [APPLIED, APPLIED], isDelayed: false }],
-    ['no longer once all have responded', { responses: [APPLIED, BUSY, LOST], isDelayed: false }],
-  ])('delays a stop %s', async (_, { responses, isDelayed }) => {
-    const cluster = await ScriptedCluster.start();
-    cluster.write(RECORD, { level: 'ONE' });
-    let mayStop = false;
-    cluster.context.inFlight.whenEmpty(() => (mayStop = true));
-    await respondInOrder(cluster, responses);
-    expect(mayStop).toBe(!isDelayed);
-    await cluster.time.advance(10_000);
-    await cluster.serve();
-    expect(mayStop).toBe(true);
-  });
+test('a write at ONE causes no more calls if a round blocks it after its response', async () => {
+  const cluster = await ScriptedCluster.start();
+  const put = cluster.write(RECORD, { level: 'ONE' });
+  await respondInOrder(cluster, [APPLIED, preempted(5), preempted(5)]);
+  expect([await cluster.calls(), put.answers]).toEqual(['write n1 n2 n3', [SUCCESS_RESPONSE]]);
 });
 
 // If replicas refuse a plain write because of Paxos or a faulty clock, the coordinator applies the

@@ -10,7 +10,6 @@ import { describe, expect, test } from 'vitest';
 import { decodeExpectation, encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import {
   RESULT_CODES,
-  encodeDedupTable,
   floorOf,
   MAX_DEDUP_ENTRIES,
   UNKNOWN_RESULT,
@@ -19,7 +18,6 @@ import {
   decide,
   type LinearChange,
   type Expectation,
-  type Proposal,
 } from '../../../src/core/paxos/linear-decision.js';
 import { MAX_RETRY_AGE_MS } from '../../../src/core/limits.js';
 import { encodeLastLeasedBallot, LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
@@ -219,25 +217,6 @@ describe('a round of a key', () => {
     const other = decide({ key: KEY, id: at(nowMs, 1), change: plain, isFresh: true }, prepared);
     expect(other).toMatchObject({
       result: { code: RESULT_CODES.applied, version: prepared.ballot },
-    });
-  });
-
-  test.each([
-    ['takes effect above an older change', { changedMs: 1_000, idMs: 1_100, value: 'new' }],
-    ['loses to a newer change', { changedMs: 1_200, idMs: 1_100, value: 'old' }],
-    ['loses to a change from a wrong clock', { changedMs: 9_000, idMs: 1_100, value: 'old' }],
-    ['does nothing if its own clock was wrong', { changedMs: 1_000, idMs: 9_000, value: 'old' }],
-  ])('a plain write that was acknowledged %s', (_, { changedMs, idMs, value }) => {
-    const fields = { version: at(changedMs), tombstone: false, value: Buffer.from('old') };
-    const record = encodeRecord(KEY, { ...fields, dedupTable: encodeDedupTable(ZERO_VERSION) });
-    const clock = { nowMs: 1_300, maxAcceptedWallMs: 1_800 };
-    const prepared = { record, horizon: ZERO_VERSION, ballot: at(9_001), ...clock };
-    const next = { value: Buffer.from('new') };
-    const change = { kind: 'plain', next, isAcknowledged: true } as const;
-    const proposal = decide({ key: KEY, id: at(idMs), change }, prepared) as Proposal;
-    expect(decodeRecord(proposal.record)).toMatchObject({
-      value: Buffer.from(value),
-      changed: at(value === 'new' ? idMs : changedMs),
     });
   });
 

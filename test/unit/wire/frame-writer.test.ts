@@ -57,6 +57,8 @@ const call: fc.Arbitrary<v1.Call.$Properties> = fc.record(
     probe: fc.boolean(),
     seenCommit: fc.maxSafeNat(),
     mayGoBack: fc.boolean(),
+    mayRestamp: fc.boolean(),
+    minIsChange: fc.boolean(),
     fresh: fc.boolean(),
   } satisfies EachFieldOf<v1.Call.$Properties>,
   { requiredKeys: [] },

@@ -164,8 +164,8 @@ export interface Kv<V, In = never> extends Patterns<V, In>, AsyncDisposable {
    *
    * If `update` modifies or spreads its argument, the top-level JSON fields that it leaves alone
    * keep their stored values, even if the schema converts or omits them. The call fails if such a
-   * field would be lost. Nothing is written if the value and the expiry are unchanged. The key
-   * keeps its expiry, unless `ttlMs` sets a new one or `keepTtl: false` removes it.
+   * field would be lost. Nothing is written if the value and the expiry are unchanged, but `DELETE`
+   * always is. The key keeps its expiry, unless `ttlMs` sets a new one or `keepTtl: false` removes it.
    *
    * If the response to the write is lost, the SDK asks the cluster for the outcome. This can take
    * up to one second beyond `timeoutMs`.

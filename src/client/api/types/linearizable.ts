@@ -80,7 +80,7 @@ export interface Updated<V> {
   readonly value: V | undefined;
   /** The version after the update, or undefined if the key existed neither before nor after. */
   readonly version: Version | undefined;
-  /** Whether anything was written. False if both the value and its expiry were unchanged. */
+  /** Whether the value or its expiry has changed, or the time to live was restarted. */
   readonly changed: boolean;
 }
 

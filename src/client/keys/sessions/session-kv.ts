@@ -218,7 +218,7 @@ export class SessionKv<V> implements KvSession<V> {
     if (rejection !== undefined) return rejection;
     const startedAtMs = connection.nowMs();
     const onRecord = (fields: RecordFields): void => {
-      version = fields.version;
+      version = fields.changed ?? fields.version;
     };
 
     const result = new PromisedResult<R | undefined>();

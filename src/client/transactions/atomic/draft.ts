@@ -20,6 +20,7 @@ import {
 import type { QueuedCall } from '../coalescing/call-group.js';
 import type { RecoverableTask } from '../lost-response.js';
 import type { VersionedValue } from '../reads.js';
+import { changesKey } from '../updates/apply-update.js';
 
 /** One call's read-modify-write. */
 export interface QueuedUpdate extends RecoverableTask<UpdateOutcome> {
@@ -43,7 +44,7 @@ type UpdateCall<T> = QueuedCall<T, UpdateOutcome>;
  * or changed nothing.
  */
 export class Draft<T extends QueuedUpdate> {
-  /** The calls that change the key. */
+  /** The calls that write the key. */
   readonly writers: UpdateCall<T>[] = [];
   /** The write of the last writer. */
   write: ItemWrite | undefined;
@@ -79,8 +80,8 @@ export class Draft<T extends QueuedUpdate> {
       else call.fail(error);
       return;
     }
-    const changed = write !== undefined;
-    if (changed) {
+    const changed = changesKey(write, current);
+    if (write !== undefined) {
       this.write = write;
       this.writers.push(call);
     }

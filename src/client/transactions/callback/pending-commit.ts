@@ -17,6 +17,7 @@ import type { RetryContext } from '../coalescing/retry-context.js';
 import type { CommitListener } from '../commit.js';
 import { expectVersion } from '../../requests/expect.js';
 import type { PatternInsert } from '../inserts.js';
+import { changesKey } from '../updates/apply-update.js';
 import { toVersionedValue, readRecord, readSnapshot, recordFingerprint } from '../reads.js';
 
 /** A check and write of a key that the callback does not read, such as a saga's lease. */
@@ -200,11 +201,11 @@ export class PendingCommit {
    */
   trackVersions({ reads, writes }: CallbackEffects): (committed?: Version) => ReportedVersions {
     const ownNumber = this.#writerCount + 1;
-    const keys = [...reads.keys()].map((name) => ({
-      name,
-      hasVersion: writes.has(name) || reads.get(name) !== undefined,
-      writer: writes.has(name) ? ownNumber : this.#lastWriters.get(name),
-    }));
+    const keys = Array.from(reads, ([name, before]) => {
+      const isChanged = changesKey(writes.get(name), before);
+      const writer = isChanged ? ownNumber : this.#lastWriters.get(name);
+      return { name, hasVersion: isChanged || before !== undefined, writer };
+    });
     return (committed) => {
       let version: Version | undefined;
       const versions = keys.map(({ name, hasVersion, writer }) => {
@@ -265,10 +266,7 @@ function toKeyBytes(name: string): Uint8Array {
   return Buffer.from(name, 'latin1');
 }
 
-export function isSameValue(
-  a: ValueWithExpiry | undefined,
-  b: ValueWithExpiry | undefined,
-): boolean {
+function isSameValue(a: ValueWithExpiry | undefined, b: ValueWithExpiry | undefined): boolean {
   if (a === undefined || b === undefined) return a === b;
   const isSameExpiry = a.expiresAtMs === b.expiresAtMs && a.ttlMs === b.ttlMs;
   return isSameExpiry && Buffer.compare(a.value, b.value) === 0;

@@ -13,7 +13,6 @@ import {
 import type { Codec } from '../../api/codecs/codec.js';
 import type { ValueEditor, OriginalValue } from '../updates/value-editor.js';
 import type { Lifetime } from '../../api/types/transactions.js';
-import { isSameValue } from './pending-commit.js';
 
 /** A key's state since the callback last deleted it. */
 interface BufferedKey {
@@ -74,14 +73,13 @@ export class PendingWrites {
     );
   }
 
-  /** Returns the writes to commit, without those that would leave a key as it was read. */
+  /**
+   * Returns the writes to commit. One that leaves its key as it was read counts too, because it must
+   * replace any earlier write that the read has missed, such as one at ONE.
+   */
   buildWrites(): Map<string, ItemWrite> {
-    const { reads } = this.reader;
     const writes = new Map<string, ItemWrite>();
-    for (const [name, { write }] of this.#keys) {
-      if (write && !(reads.has(name) && isSameValue(asPut(write), reads.get(name))))
-        writes.set(name, write);
-    }
+    for (const [name, { write }] of this.#keys) if (write) writes.set(name, write);
     this.editor.checkMoves();
     return writes;
   }

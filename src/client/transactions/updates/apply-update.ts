@@ -54,7 +54,10 @@ export function applyUpdate<V>(
       editor.delete(original.key);
       return undefined;
     });
-    const writes = originals.map((one, at) => toWrite(one, encoded[at], options));
+    // A delete is sent even if the key is absent, to replace any write that the read has missed.
+    const writes = originals.map((one, at) =>
+      isDelete(results[at]) ? ({ kind: 'delete' } as const) : toWrite(one, encoded[at], options),
+    );
     if (isExpiring(options)) checkNoBystanderExpires(originals, encoded);
     editor.checkMoves();
     const returned = editor.removeTrackers(values);
@@ -127,11 +130,16 @@ function toWrite(
   encoded: Encoded | undefined,
   options: UpdateOptions,
 ): ItemWrite | undefined {
-  if (encoded === undefined) return stored && { kind: 'delete' };
+  if (encoded === undefined) return undefined;
   const keepsExpiry = isExpiring(stored) ? options.keepTtl : !isExpiring(options);
   if (keepsExpiry && isStored(encoded, stored)) return undefined;
   const { ttlMs, expiresAtMs } = keepsExpiry && stored ? stored : options;
   return { kind: 'put', value: encoded.bytes, ttlMs, expiresAtMs };
+}
+
+/** Whether an update reports a change. It does not for the delete of an absent key. */
+export function changesKey(write: ItemWrite | undefined, before: object | undefined): boolean {
+  return write !== undefined && (write.kind === 'put' || before !== undefined);
 }
 
 /** Whether `lifetime` has an expiry, in either form. */

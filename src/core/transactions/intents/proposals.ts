@@ -26,6 +26,7 @@ import {
   type PreparedState,
   type Proposal,
 } from '../../paxos/linear-decision.js';
+import { applyMissedWrite } from '../../paxos/missed-write.js';
 import { isExpired } from '../../records/expiry.js';
 import {
   decodeRecord,
@@ -99,7 +100,7 @@ export function decideWithIntents(
   resolved: ResolvedAttempts | undefined,
 ): Proposal | ForgottenRequest | BlockedByIntent {
   const { key, change } = request;
-  const { record, ballot, nowMs } = prepared;
+  const { record, missedWrite, ballot, nowMs } = prepared;
 
   // In the first two cases, `key` is a decision key, which never has an intent.
   if (step?.kind === 'decide') return toReadProposal(proposeDecision(key, step, prepared), ballot);
@@ -113,23 +114,26 @@ export function decideWithIntents(
 
   const intent = decodeIntent(record);
   if (record === undefined || intent === undefined) {
-    if (step?.kind !== 'place') return proposeReadOrWrite(request, prepared);
-    return proposeSameValue(key, record && decodeRecord(record), prepared, step);
+    const current = record && applyMissedWrite(decodeRecord(record) as RecordFields, missedWrite);
+    if (step?.kind !== 'place') return proposeReadOrWrite(request, prepared, current);
+    return proposeSameValue(key, current, prepared, step);
   }
 
   const outcome = resolved?.get(intent.attempt);
   if (outcome !== undefined && canResolveAt(ballot, outcome)) {
-    const fields = resolveIntent(record, outcome, intent);
+    const fields = applyMissedWrite(resolveIntent(record, outcome, intent), missedWrite);
     const current = recordCommitIfClockWasWrong(fields, intent, outcome, prepared);
     if (change.kind !== 'read') return proposeReadOrWrite(request, prepared, current);
     return proposeSameValue(key, current, prepared, step);
   }
 
-  // Every round stores its record on a majority. In two cases, even a read would thereby change the
+  // Every round stores its record on a majority. In these cases, even a read would thereby change the
   // value that the intent's transaction has checked:
   // - The record is a plain write, which a replica accepted because it had missed the intent.
   // - The value has expired, and the round would store a tombstone instead.
-  const wouldChangeValue = isPlainRecord(record) || isExpired(record, nowMs);
+  // - The record misses a plain write, whose replica would refuse the old value.
+  const wouldChangeValue =
+    isPlainRecord(record) || isExpired(record, nowMs) || missedWrite !== undefined;
   if (wouldChangeValue || !canPassIntent(request, step)) return { kind: 'blocked', intent };
   return proposeSameValue(key, decodeRecord(record), prepared, step);
 }
