@@ -5,14 +5,20 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { isExpired } from '../../core/records/expiry.js';
 import { hash32 } from '../../core/records/hash.js';
 import { KeyRecord } from '../../core/records/key-record.js';
-import { extendedHeaderOf, isIntact, isTombstone } from '../../core/records/record.js';
+import {
+  extendedHeaderOf,
+  isIntact,
+  isPlainRecord,
+  isTombstone,
+} from '../../core/records/record.js';
 import { isReserved } from '../../core/reserved-keys.js';
-import type { RangeBounds } from '../../core/scans/key-range.js';
+import { compareKeys, lowerBound, type RangeBounds } from '../../core/scans/key-range.js';
 import { isChangedAfter } from '../../core/scans/snapshot-time.js';
+import { isBareVote } from '../../core/scans/snapshot-vote.js';
 import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
-import { mergePages, type MergedRange } from '../../core/scans/scan-merge.js';
+import { mergePages, type MergedKey, type MergedRange } from '../../core/scans/scan-merge.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
-import type { ReplicaFailure, ScanResponse } from '../../io/messages/peer.js';
+import type { ReplicaFailure, ReplicaPage, ScanResponse } from '../../io/messages/peer.js';
 import { refused } from '../../replica/failure.js';
 import type { CoordinatorContext } from '../context.js';
 import { requestParts, type PartBounds } from '../scans/page-parts.js';
@@ -21,6 +27,7 @@ import { PageRange } from '../scans/page-range.js';
 import type { PeerState } from '../peers/peer-state.js';
 import type { RouteTable } from '../peers/routes.js';
 import { getScanPlans } from '../scans/scan-plan.js';
+import { readDisputedKey } from './disputed-key.js';
 import { MAX_PAGE_BYTES } from '../../core/limits.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 
@@ -28,7 +35,9 @@ import { TICK_MS } from '../../core/load/tuning.js';
  * The failure of a replica whose snapshot is damaged. Replicas repair only their current data, so
  * the backup must start again with a later snapshot.
  */
-const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
+const DAMAGED = refused('STALE', 'has a damaged record in the snapshot');
+
+const CONCURRENT_DISPUTES = 16;
 
 export interface SnapshotPageCall {
   readonly context: CoordinatorContext;
@@ -42,7 +51,7 @@ type Failures = Map<PeerState, ReplicaFailure>;
 
 /**
  * Reads one page of a snapshot from a majority of the replicas that hold it. The newest record of
- * each key wins, and no replica is repaired.
+ * each key wins if it is a plain write, or all those replicas have it. Any other key is *disputed*.
  *
  * One replica of each partition sends full records, and the others send only extended headers. If
  * only the extended header of a newest record arrived, all replicas are queried again for full
@@ -56,9 +65,9 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
   const range = new PageRange(scope, token, getScanPlans(call.table, call.context.keyGroups));
   const failures: Failures = new Map();
   const found =
-    selectLiveEntries(call, await readCover(call, range, 'one-replica', failures)) ??
+    (await selectLiveEntries(call, await readCover(call, range, 'one-replica', failures))) ??
     // The first read lacked a value or had a damaged record.
-    selectLiveEntries(call, await readCover(call, range, 'all-replicas', failures));
+    (await selectLiveEntries(call, await readCover(call, range, 'all-replicas', failures)));
   if (found === undefined) throw new KvError('RECORD_CORRUPT', 'a replica sent a damaged record');
   const { entries, scannedTo } = found;
   const next = range.encodeToken(entries, scannedTo);
@@ -151,26 +160,53 @@ async function requestPage(
     deadlineMs,
   );
   if (page.kind !== 'page') failures.set(node, page);
-  // Reserved keys are internal and are left out of the snapshot, so their damage does not matter.
-  else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
+  else if (hasDamage(page)) failures.set(node, DAMAGED);
   else return page;
   return failures.get(node) as ReplicaFailure;
+}
+
+/** `corrupt` also lists the keys with bare votes. Reserved keys are left out of the snapshot. */
+function hasDamage({ corrupt, entries }: ReplicaPage): boolean {
+  const hasBareVote = (key: Uint8Array): boolean => {
+    const entry = entries[lowerBound(entries, key, (one) => one.key)];
+    return entry !== undefined && compareKeys(entry.key, key) === 0 && isBareVote(entry.record);
+  };
+  return corrupt.some((key) => !isReserved(key) && !hasBareVote(key));
+}
+
+/** Only a record that a whole majority has is certain to have been chosen. */
+function isDisputed({ key, newest, agreed, corrupt }: MergedKey): boolean {
+  return !agreed && (corrupt || !isPlainRecord(newest as Uint8Array)) && !isReserved(key);
 }
 
 /**
  * Selects the keys that had a value at the snapshot time. Returns undefined if a record is damaged
  * or incomplete.
  */
-function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: MergedRange) {
+async function selectLiveEntries(call: SnapshotPageCall, { keys, scannedTo }: MergedRange) {
+  const { request } = call;
   const entries: KeyRecord[] = [];
   let bytes = 0;
-  for (const { key, newest, isFullRecord, corrupt } of keys) {
+  const disputed = keys.filter(isDisputed);
+  // The records of the next disputed keys. They are read a few at a time, because they may be large.
+  let decided: (Uint8Array | undefined)[] = [];
+  for (const merged of keys) {
+    const { key, isFullRecord } = merged;
+    let { newest } = merged;
     if (isReserved(key)) continue;
-    if (corrupt || newest === undefined) return undefined;
-    // An extended header passes the checksum only if it is the entire record. Otherwise the value
-    // is missing.
-    if (!isFullRecord && !isIntact(hash32(key), newest)) return undefined;
-    if (isTombstone(newest) || isExpired(newest, request.snapshotMs)) continue;
+    if (isDisputed(merged)) {
+      if (decided.length === 0) {
+        const next = disputed.splice(0, CONCURRENT_DISPUTES);
+        decided = await Promise.all(next.map((one) => readDisputedKey(call, one.key)));
+      }
+      newest = decided.shift();
+    } else if (!isFullRecord && !isIntact(hash32(key), newest as Uint8Array)) {
+      // An extended header passes the checksum only if it is the entire record. Otherwise the value
+      // is missing.
+      return undefined;
+    }
+    if (newest === undefined || isTombstone(newest) || isExpired(newest, request.snapshotMs))
+      continue;
     bytes += key.length + newest.length;
     if (entries.length === request.limit || (bytes > MAX_PAGE_BYTES && entries.length > 0)) {
       return { entries, scannedTo: entries.at(-1)?.key };

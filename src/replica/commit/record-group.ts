@@ -2,6 +2,7 @@
 // newest write in the group, provided that it is newer than the record on disk.
 
 import type { KeyHash } from '../../core/cluster/key-groups.js';
+import { isPlainRecord } from '../../core/records/record.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { ApplyCall, HashedKey, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
@@ -172,11 +173,17 @@ export class RecordGroup implements CommittingKeys {
     return outcome;
   }
 
-  /** Returns the writes that have not been rejected, whether their records won or lost. */
+  /**
+   * Returns the writes that this replica acknowledges. A plain write counts even if it has lost, and
+   * a round's record only if it is stored.
+   */
   accepted(): ApplyCall[] {
-    return this.#calls
-      .flatMap((call, index) => (this.#refusalOf(index) === undefined ? (call ?? []) : []))
-      .concat(this.#released);
+    const counts = ({ record }: ApplyCall, index: number): boolean =>
+      this.#refusalOf(index) === undefined &&
+      (isPlainRecord(record) || this.#keyStates[index]?.winner === record);
+    return this.#released.concat(
+      this.#calls.flatMap((call, index) => (call && counts(call, index) ? call : [])),
+    );
   }
 
   /**

@@ -1,32 +1,51 @@
-import { withoutSum } from '../../core/paxos/addition.js';
-import { listAllTables } from '../../core/paxos/writer-tables.js';
-import { RESULT_CODES, SERIAL_FLAG, DedupTableReader } from '../../core/paxos/dedup-table.js';
-import { changedVersionOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
-import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';
-import { isReserved } from '../../core/reserved-keys.js';
+import { toLatin1 } from '../../core/bytes.js';
+import { hashKey } from '../../core/cluster/key-groups.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hashKey } from '../../core/cluster/key-groups.js';
+import { withoutSum } from '../../core/paxos/addition.js';
+import {
+  DedupTableReader,
+  RESULT_CODES,
+  SERIAL_FLAG,
+  type DedupEntry,
+} from '../../core/paxos/dedup-table.js';
+import { listAllTables } from '../../core/paxos/writer-tables.js';
+import { changedVersionOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
+import {
+  compareVersions,
+  formatVersion,
+  ZERO_VERSION,
+  type Version,
+} from '../../core/records/version.js';
+import { isReserved } from '../../core/reserved-keys.js';
+import { compareKeys } from '../../core/scans/key-range.js';
+import { encodeBareVote } from '../../core/scans/snapshot-vote.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import { toLatin1 } from '../../core/bytes.js';
 
-/** The memory that a known change takes in addition to its key. */
-const OVERHEAD_BYTES = 200;
+/** The memory that a key takes in addition to its bytes, and that a request id takes. */
+const KEY_OVERHEAD_BYTES = 300;
+const REQUEST_BYTES = 100;
+
+/** What the records from after the snapshot time tell about one key. */
+interface KeyHistory {
+  /** The last change up to the snapshot time, and the request that made it. */
+  lastChange: { readonly version: Version; readonly id: Version } | undefined;
+  /** The requests that began by the snapshot time, but were decided only after it. */
+  decidedLater: Set<string> | undefined;
+}
 
 /**
- * Detects LINEARIZABLE writes that are missing from this replica's part of a backup snapshot.
+ * Corrects this replica's part of a snapshot by the deduplication tables of later records.
  *
- * For example, write W1 from before the snapshot time reaches only a minority. W2, after the
- * snapshot time, builds on W1 and reaches a majority, so W1 is acknowledged too. The backup must
- * then have W1, but most replicas never stored it. They do find W1 in the deduplication table of
- * W2's record. They then abstain on that key, rather than report an older value.
+ * - Write W1 from before the snapshot time reaches only a minority. W2, after that time, builds on
+ *   W1, so W1 is acknowledged too. A replica that finds W1 only in the table of W2 votes for W1,
+ *   although it lacks the value.
+ * - Or W2 does not build on W1, whose retry then fails. A replica that has W1 finds that failure in
+ *   a later table, and abstains.
  */
 export class KnownChanges {
-  /**
-   * For each key, the version of the last change up to the snapshot time that a later record has
-   * listed.
-   */
-  readonly #versions = new Map<string, Version>();
+  /** By the key as a Latin-1 string, which sorts like its bytes. */
+  readonly #histories = new Map<string, KeyHistory>();
 
   /** `reserve` counts memory, and throws if there is none left. */
   constructor(
@@ -35,56 +54,98 @@ export class KnownChanges {
   ) {}
 
   /**
-   * Collects the changes listed by a record from after the snapshot time. Throws if memory is
-   * exhausted.
+   * Reads the table of a record from after the snapshot time. A key's records must come in the order
+   * of their ballots. Throws if memory is exhausted.
    */
   collect(key: Uint8Array, record: Uint8Array, snapshotMs: number): void {
     // Records written without Paxos have no table, and the store's internal keys are skipped.
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
-    // A deduplication table may have further tables nested in it, which list requests too.
-    for (const listedTable of listAllTables(table))
-      this.#collectFromTable(toLatin1(key), listedTable, snapshotMs);
-  }
-
-  /** `name` is the key as a Latin-1 string, which sorts like the key's bytes. */
-  #collectFromTable(name: string, table: Uint8Array, snapshotMs: number): void {
-    for (const request = new DedupTableReader(table); request.next();) {
-      // The result is a code plus a flag bit, which is irrelevant here.
-      const code = request.result & ~SERIAL_FLAG;
-      // Only successful writes and counter additions have changed the key.
-      if (code !== RESULT_CODES.applied && code !== RESULT_CODES.added) continue;
-      // A counter addition stores its sum in the writer id of its version, so clear that part.
-      const version = code === RESULT_CODES.added ? withoutSum(request.version) : request.version;
-      const newestKnown = this.#versions.get(name);
-      if (version.wallMs > snapshotMs || compareVersions(version, newestKnown ?? ZERO_VERSION) <= 0)
-        continue;
-      if (newestKnown === undefined) this.reserve(name.length + OVERHEAD_BYTES);
-      this.#versions.set(name, { ...version });
+    const name = toLatin1(key);
+    for (const listedTable of listAllTables(table)) {
+      for (const request = new DedupTableReader(listedTable); request.next();)
+        if (request.id.wallMs <= snapshotMs) this.#collectRequest(name, request, snapshotMs);
     }
   }
 
+  #collectRequest(name: string, request: DedupEntry, snapshotMs: number): void {
+    const history = this.#historyOf(name);
+    if (request.version.wallMs > snapshotMs) {
+      const decidedLater = (history.decidedLater ??= new Set());
+      const id = formatVersion(request.id);
+      if (!decidedLater.has(id)) this.reserve(REQUEST_BYTES);
+      decidedLater.add(id);
+      return;
+    }
+    const version = changeOf(request);
+    if (version === undefined) return;
+    // The earlier record that listed the request otherwise was not chosen.
+    history.decidedLater?.delete(formatVersion(request.id));
+    if (compareVersions(version, history.lastChange?.version ?? ZERO_VERSION) > 0)
+      history.lastChange = { version: { ...version }, id: { ...request.id } };
+  }
+
+  #historyOf(name: string): KeyHistory {
+    let history = this.#histories.get(name);
+    if (history === undefined) {
+      this.reserve(name.length + KEY_OVERHEAD_BYTES);
+      history = { lastChange: undefined, decidedLater: undefined };
+      this.#histories.set(name, history);
+    }
+    return history;
+  }
+
   /**
-   * Abstains on each key in the page's range whose record is missing or older than a known change.
-   * It does so by adding the key to `corrupt`, the page's list of keys not to be trusted.
+   * Replaces each entry in the page's range that is missing or outdated with a bare vote. Such a key
+   * is also listed in `corrupt`, so that no coordinator takes the vote for a record.
    */
-  flagMissingChanges(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
-    if (this.#versions.size === 0) return page;
+  correct(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
+    if (this.#histories.size === 0) return page;
     // The page covers the keys in [from, to). Appending a zero byte gives the key just after the
     // last one scanned. An empty `to` means no upper bound.
     const from = toLatin1(gte);
     const to = page.scannedTo === undefined ? toLatin1(lt) : `${toLatin1(page.scannedTo)}\0`;
-    const corrupt = [...page.corrupt];
-    let records: Map<string, Uint8Array> | undefined;
-    for (const [name, version] of this.#versions) {
-      if (name < from || (to !== '' && name >= to)) continue;
-      records ??= new Map(page.entries.map(({ key, record }) => [toLatin1(key), record]));
-      const found = records.get(name);
-      if (found !== undefined && compareVersions(changedVersionOf(found), version) >= 0) continue;
+    const entries = new Map(page.entries.map((entry) => [toLatin1(entry.key), entry]));
+    const damaged = new Set(page.corrupt.map(toLatin1));
+    const corrected: Uint8Array[] = [];
+    for (const [name, history] of this.#histories) {
+      if (name < from || (to !== '' && name >= to) || damaged.has(name)) continue;
+      const vote = findOtherVote(history, entries.get(name)?.record);
+      if (vote === undefined) continue;
       const key = Buffer.from(name, 'latin1');
-      if (hasPartition(partitions, partitionOf(hashKey(key, this.keyGroups)))) corrupt.push(key);
+      if (!hasPartition(partitions, partitionOf(hashKey(key, this.keyGroups)))) continue;
+      entries.set(name, { key, record: encodeBareVote(key, vote) });
+      corrected.push(key);
     }
-    return { ...page, corrupt };
+    if (corrected.length === 0) return page;
+    const sorted = [...entries.values()].sort((a, b) => compareKeys(a.key, b.key));
+    return { ...page, entries: sorted, corrupt: [...page.corrupt, ...corrected] };
   }
+}
+
+/**
+ * Returns the change to vote for in place of `record`, zero to abstain, or undefined if the record
+ * stands. An extended header lacks the table, so only a whole record can be found to have failed.
+ */
+function findOtherVote(
+  { lastChange, decidedLater }: KeyHistory,
+  record: Uint8Array | undefined,
+): Version | undefined {
+  const hasFailed = (id: Version): boolean => decidedLater?.has(formatVersion(id)) === true;
+  if (lastChange && (!record || compareVersions(changedVersionOf(record), lastChange.version) < 0))
+    return hasFailed(lastChange.id) ? ZERO_VERSION : lastChange.version;
+  const table = decidedLater && record && decodeRecord(record)?.dedupTable;
+  if (table === undefined) return undefined;
+  for (const request = new DedupTableReader(table); request.next();)
+    if (changeOf(request) !== undefined && hasFailed(request.id)) return ZERO_VERSION;
+  return undefined;
+}
+
+/** Returns the version at which the request changed its key, if it did. */
+function changeOf({ result, version }: DedupEntry): Version | undefined {
+  const code = result & ~SERIAL_FLAG;
+  // An addition stores its sum in the writer id of its version.
+  if (code === RESULT_CODES.added) return withoutSum(version);
+  return code === RESULT_CODES.applied ? version : undefined;
 }

@@ -45,9 +45,7 @@ export class ReplicaSnapshot {
   /** The newest late record of each key, until the snapshot is complete. */
   readonly #lateByKey = new Map<string, KeyRecord>();
   /**
-   * Writes from before the snapshot time that this replica never stored, but that a later record
-   * lists in its deduplication table. Pages flag those keys as untrusted, so that other replicas
-   * supply them.
+   * What later records tell about the requests that were in flight at the snapshot time.
    */
   readonly #knownChanges: KnownChanges;
   /** The memory of the late records, intents and known changes. */
@@ -78,7 +76,7 @@ export class ReplicaSnapshot {
   }
 
   /**
-   * Call this with the accepted calls of each batch, before it is written. A record is collected
+   * Call this with the accepted calls of each batch, before it is written. A plain write is collected
    * even if it loses to the one on disk, because the winner may be from after the snapshot time.
    * Throws if the view cannot be taken, or the memory limit is exceeded.
    */
@@ -187,7 +185,7 @@ export class ReplicaSnapshot {
     try {
       const hasReachedEnd = await fillPage(page, cursor, late, this.keyGroups);
       const filled = hasReachedEnd ? page.buildFinalPage() : page.buildPartialPage();
-      return this.#knownChanges.flagMissingChanges(filled, request);
+      return this.#knownChanges.correct(filled, request);
     } finally {
       await cursor.close();
     }

@@ -77,6 +77,6 @@ test.each([
         (pages) => Buffer.from(pages.flat()[0]?.value ?? NO_BYTES).toString(),
         String,
       );
-      expect(found).toMatch(replicasReached === 1 ? /has missed a change/ : /^1$/);
+      expect(found).toMatch(replicasReached === 1 ? /too few replicas agree/ : /^1$/);
     }),
 );
