@@ -8,6 +8,7 @@
 import { partitionOf } from '../core/cluster/placement.js';
 import { hashKey } from '../core/cluster/key-groups.js';
 import { hash32 } from '../core/records/hash.js';
+import type { UnsettledKey } from '../replica/paxos/promised-ballots.js';
 import { untilAborted, Loop } from './loop.js';
 import type { PickDeps } from './maintenance-deps.js';
 
@@ -43,7 +44,7 @@ export interface SettleRoundsOptions extends PickDeps<
  * same key at once.
  *
  * Settling a key of an undecided transaction aborts the transaction. A key is therefore skipped
- * while a coordinator reports a running commit on it.
+ * while a coordinator reports a running commit on it, unless that commit may be waiting for the round.
  */
 export class SettleRounds extends Loop<SettleRoundsOptions> {
   protected readonly name = 'settling abandoned Paxos rounds';
@@ -74,9 +75,10 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
     // While the members were queried, a commit may have ended and a new commit may have taken its
     // key. Keep only the records that are still the same, so that the new commit is not aborted.
     const stillOpen = open.filter((record) => replica.openRecords.isStillOpen(record));
-    const keys = [...promised, ...stillOpen].filter(({ key }) => {
+    const keys = [...promised, ...stillOpen].filter(({ key, hasRefused }: UnsettledKey) => {
       const partition = partitionOf(hashKey(key, replica.keyGroups));
-      return !committingKeyHashes.has(hash32(key)) && replica.memberList.serves(partition);
+      const isLeftToCommit = hasRefused !== true && committingKeyHashes.has(hash32(key));
+      return !isLeftToCommit && replica.memberList.serves(partition);
     });
     const deadlineMs = clock.monotonicMs() + timeoutMs;
     // `settle` runs a no-op Paxos round on the key, at a ballot higher than `above`. This replica

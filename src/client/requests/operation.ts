@@ -438,6 +438,8 @@ export abstract class ClientOperation<R = unknown>
     if (next !== 'renew') this.options = { ...this.options, maxLagMs: 0 };
     if (next === 'keep-at-any-age') return;
     const version = next === 'renew' ? this.connection.stamp() : next;
+    // A node would reject a write that expires before its version.
+    if (event === 'outdated' && version.wallMs >= (this.plan.expiresAtMs ?? Infinity)) return;
     if (this.#exceedsLatestTime(version)) {
       this.isVersionPinned = true;
       return;

@@ -195,8 +195,7 @@ class AcceptCall implements ApplyCall {
     this.key = round.key;
     this.keyHash = round.keyHash;
     this.record = round.record;
-    // An ordinary accept needs no limit, because another replica has stored the record.
-    this.replacesUpTo = guard && round.replacesUpTo;
+    this.replacesUpTo = round.replacesUpTo;
     this.deadlineMs = round.deadlineMs;
     this.placementVersion = round.placementVersion;
     this.traceparent = round.traceparent;

@@ -44,6 +44,8 @@ import type { RequestTarget } from '../validation.js';
 import { chooseNearReplicas, GuardedAccepts, type GuardedRound } from './guarded-accepts.js';
 import type { AlmostChosen } from './linear-task.js';
 
+const NO_PREFERENCE: readonly Slots[] = [];
+
 /**
  * The callbacks through which a round reports to its request. Each phase has at most one result.
  */
@@ -109,8 +111,6 @@ export class Round implements PrepareCall, GuardedRound {
   record: Uint8Array = NO_BYTES;
   /** Which plain writes the accept may replace (core/paxos/missed-write.ts). */
   replacesUpTo: Uint8Array = NO_BYTES;
-  /** The replicas that have refused the accept to defend a plain write. */
-  defenders: Slots = NO_SLOTS;
   /** For a lock's key: the longest time since its last change that a replica has reported, or 0. */
   lockAgeMs = 0;
   /** The responses in the current phase, by slot. */
@@ -131,10 +131,12 @@ export class Round implements PrepareCall, GuardedRound {
    * When the last call was sent, by the clock `activeTimeMs`, which leaves out event loop stalls.
    */
   #lastCallMs = 0;
+  /** The replicas that have refused the accept to defend a plain write. */
+  #defenders: Slots = NO_SLOTS;
   /** The near replicas. There are none unless the round is guarded. */
   #near: Slots = NO_SLOTS;
-  /** The replicas that get the prepare before the nearest ones. */
-  #preferred: Slots = NO_SLOTS;
+  /** Groups of replicas that get the prepare, in this order, before all others. */
+  #preferred: readonly Slots[] = NO_PREFERENCE;
   #guardedAccepts: GuardedAccepts | undefined;
   #wasChosen = false;
   /** When the chosen round began to wait for its near replicas, by the clock of `#lastCallMs`. */
@@ -184,6 +186,19 @@ export class Round implements PrepareCall, GuardedRound {
     return this.#overdue !== NO_SLOTS;
   }
 
+  /**
+   * Whom the next round must ask first, if a replica has defended a write against this one: the
+   * defenders, to find their writes, and then the replicas that have not failed. One that cannot
+   * store records would keep `replacesUpTo` low forever.
+   */
+  get nextPreference(): readonly Slots[] | undefined {
+    if (this.#defenders === NO_SLOTS) return undefined;
+    let working = NO_SLOTS;
+    for (const [slot, response] of this.responses.entries())
+      if (response === 'pending' || isStored(response)) working |= slotBit(slot);
+    return [this.#defenders, working];
+  }
+
   get isGuarded(): boolean {
     return this.#near !== NO_SLOTS;
   }
@@ -226,11 +241,11 @@ export class Round implements PrepareCall, GuardedRound {
   /**
    * Sends the prepare to the nearest majority, and to one more replica for each that does not
    * promise. If `mayGuard` is set and a guard saves time, it is sent only to the near replicas.
-   * The `defenders` of an earlier round are asked first, so that this one finds their writes.
+   * `preferred` comes from {@link nextPreference} of the round before.
    */
-  prepare(mayGuard: boolean, defenders: Slots): void {
+  prepare(mayGuard: boolean, preferred = NO_PREFERENCE): void {
     const { context } = this;
-    this.#preferred = defenders;
+    this.#preferred = preferred;
     this.#prepareSentAtMs = context.clock.monotonicMs();
     // Each first attempt adds to the budget that limits how many hedged calls this node sends.
     context.hedging.budget.deposit();
@@ -439,7 +454,7 @@ export class Round implements PrepareCall, GuardedRound {
         if (!isVersion(response.promised)) tally.recordRefused(slot);
         else {
           tally.recordPreempted(slot, response.promised);
-          if (Buffer.compare(response.promised, this.ballot) < 0) this.defenders |= slotBit(slot);
+          if (Buffer.compare(response.promised, this.ballot) < 0) this.#defenders |= slotBit(slot);
         }
         break;
       case 'unreachable':
@@ -635,7 +650,8 @@ export class Round implements PrepareCall, GuardedRound {
 
   /** Sends the prepare to the next available replica. Returns false if none is left. */
   #prepareNextReplica(): boolean {
-    return this.#prepareOneOf(this.#preferred) || this.#prepareOneOf(this.#route.all);
+    for (const slots of this.#preferred) if (this.#prepareOneOf(slots)) return true;
+    return this.#prepareOneOf(this.#route.all);
   }
 
   #prepareOneOf(slots: Slots): boolean {

@@ -190,12 +190,17 @@ async function selectLiveEntries(call: SnapshotPageCall, { keys, scannedTo }: Me
   const disputed = keys.filter(isDisputed);
   // The records of the next disputed keys. They are read a few at a time, because they may be large.
   let decided: (Uint8Array | undefined)[] = [];
-  for (const merged of keys) {
+  const { clock } = call.context;
+  const lastDisputeMs = (clock.monotonicMs() + call.deadlineMs) / 2;
+  for (const [index, merged] of keys.entries()) {
     const { key, isFullRecord } = merged;
     let { newest } = merged;
     if (isReserved(key)) continue;
     if (isDisputed(merged)) {
       if (decided.length === 0) {
+        // A replica that is far behind makes many disputes. The next page continues with them.
+        if (index > 0 && clock.monotonicMs() > lastDisputeMs)
+          return { entries, scannedTo: keys[index - 1]?.key };
         const next = disputed.splice(0, CONCURRENT_DISPUTES);
         decided = await Promise.all(next.map((one) => readDisputedKey(call, one.key)));
       }

@@ -122,7 +122,10 @@ export class FinalSync {
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
     const newerOnSource: KeyDifference[] = [];
-    const mayMissWrite: KeyDifference[] = [];
+    // By partition, the keys whose plain write on the source is older than a round's record here.
+    const mayMissWrite = new Map<number, KeyDifference[]>();
+    const postponed = new Set<number>();
+    let mayMissCount = 0;
     const ports = {
       self,
       keyGroups: self.keyGroups,
@@ -138,16 +141,26 @@ export class FinalSync {
       recheckMs: 0,
       exact: true,
       signal,
-      onDifference(_, difference) {
+      onDifference(partition, difference) {
         const { winner, header, olderHeader } = difference;
         if (winner === 'theirs' && newerOnSource.length < MAX_NEWER_KEYS)
           newerOnSource.push(difference);
-        if (winner === 'own' && olderHeader && isPlainRecord(olderHeader) && !isPlainRecord(header))
-          mayMissWrite.push(difference);
+        if (
+          winner !== 'own' ||
+          !olderHeader ||
+          !isPlainRecord(olderHeader) ||
+          isPlainRecord(header)
+        )
+          return;
+        // To bound the memory, further partitions wait for the next attempt.
+        if (!mayMissWrite.has(partition) && mayMissCount < MAX_NEWER_KEYS)
+          mayMissWrite.set(partition, []);
+        if (mayMissWrite.get(partition)?.push(difference) === undefined) postponed.add(partition);
+        else mayMissCount++;
       },
     });
     if (result.end !== 'complete') return [];
-    const done = new Set(partitions);
+    const done = new Set(partitions.filter((partition) => !postponed.has(partition)));
     for (const { partition, corrupt, rejected } of result.differences) {
       if (corrupt + rejected === 0) continue;
       // The result counts the failed copies, but does not name their keys. So check every key that
@@ -158,11 +171,15 @@ export class FinalSync {
       const wasAnyMissing = arePresent.includes(false);
       if (corrupt > 0 || mayHaveUncheckedKeys || wasAnyMissing) done.delete(partition);
     }
-    await forEachConcurrently(mayMissWrite, CONCURRENT_KEYS, async (difference) => {
-      signal.throwIfAborted();
-      const partition = partitionOf(difference.keyHash);
-      if (!(await this.#takeOverWrite(layout, from, difference))) done.delete(partition);
-    });
+    await forEachConcurrently(
+      [...mayMissWrite.values()].flat(),
+      CONCURRENT_KEYS,
+      async (difference) => {
+        signal.throwIfAborted();
+        const partition = partitionOf(difference.keyHash);
+        if (!(await this.#takeOverWrite(layout, from, difference))) done.delete(partition);
+      },
+    );
     return [...done];
   }
 

@@ -18,7 +18,7 @@ import {
   type Version,
 } from '../../core/records/version.js';
 import { isReserved } from '../../core/reserved-keys.js';
-import { compareKeys } from '../../core/scans/key-range.js';
+import { compareKeys, keyAfter, lowerBound } from '../../core/scans/key-range.js';
 import { encodeBareVote } from '../../core/scans/snapshot-vote.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 
@@ -28,6 +28,7 @@ const REQUEST_BYTES = 100;
 
 /** What the records from after the snapshot time tell about one key. */
 interface KeyHistory {
+  readonly key: Uint8Array;
   /** The last change up to the snapshot time, and the request that made it. */
   lastChange: { readonly version: Version; readonly id: Version } | undefined;
   /** The requests that began by the snapshot time, but were decided only after it. */
@@ -44,8 +45,10 @@ interface KeyHistory {
  *   a later table, and abstains.
  */
 export class KnownChanges {
-  /** By the key as a Latin-1 string, which sorts like its bytes. */
+  /** By the key as a Latin-1 string. */
   readonly #histories = new Map<string, KeyHistory>();
+  /** The same in key order, from the first page on. Nothing is collected by then. */
+  #sorted: readonly KeyHistory[] | undefined;
 
   /** `reserve` counts memory, and throws if there is none left. */
   constructor(
@@ -89,8 +92,12 @@ export class KnownChanges {
   #historyOf(name: string): KeyHistory {
     let history = this.#histories.get(name);
     if (history === undefined) {
-      this.reserve(name.length + KEY_OVERHEAD_BYTES);
-      history = { lastChange: undefined, decidedLater: undefined };
+      this.reserve(2 * name.length + KEY_OVERHEAD_BYTES);
+      history = {
+        key: Buffer.from(name, 'latin1'),
+        lastChange: undefined,
+        decidedLater: undefined,
+      };
       this.#histories.set(name, history);
     }
     return history;
@@ -101,26 +108,29 @@ export class KnownChanges {
    * is also listed in `corrupt`, so that no coordinator takes the vote for a record.
    */
   correct(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
-    if (this.#histories.size === 0) return page;
-    // The page covers the keys in [from, to). Appending a zero byte gives the key just after the
-    // last one scanned. An empty `to` means no upper bound.
-    const from = toLatin1(gte);
-    const to = page.scannedTo === undefined ? toLatin1(lt) : `${toLatin1(page.scannedTo)}\0`;
+    const sorted = (this.#sorted ??= [...this.#histories.values()].sort(compareByKey));
+    const indexOf = (bound: Uint8Array): number => lowerBound(sorted, bound, ({ key }) => key);
+    // An empty `end` means no upper bound.
+    const end = page.scannedTo === undefined ? lt : keyAfter(page.scannedTo);
+    const histories = sorted.slice(indexOf(gte), end.length === 0 ? undefined : indexOf(end));
+    if (histories.length === 0) return page;
     const entries = new Map(page.entries.map((entry) => [toLatin1(entry.key), entry]));
     const damaged = new Set(page.corrupt.map(toLatin1));
     const corrected: Uint8Array[] = [];
-    for (const [name, history] of this.#histories) {
-      if (name < from || (to !== '' && name >= to) || damaged.has(name)) continue;
+    for (const history of histories) {
+      const { key } = history;
+      const name = toLatin1(key);
       const vote = findOtherVote(history, entries.get(name)?.record);
-      if (vote === undefined) continue;
-      const key = Buffer.from(name, 'latin1');
+      if (vote === undefined || damaged.has(name)) continue;
       if (!hasPartition(partitions, partitionOf(hashKey(key, this.keyGroups)))) continue;
       entries.set(name, { key, record: encodeBareVote(key, vote) });
       corrected.push(key);
     }
-    if (corrected.length === 0) return page;
-    const sorted = [...entries.values()].sort((a, b) => compareKeys(a.key, b.key));
-    return { ...page, entries: sorted, corrupt: [...page.corrupt, ...corrected] };
+    return {
+      ...page,
+      entries: [...entries.values()].sort(compareByKey),
+      corrupt: [...page.corrupt, ...corrected],
+    };
   }
 }
 
@@ -140,6 +150,10 @@ function findOtherVote(
   for (const request = new DedupTableReader(table); request.next();)
     if (changeOf(request) !== undefined && hasFailed(request.id)) return ZERO_VERSION;
   return undefined;
+}
+
+function compareByKey(a: { readonly key: Uint8Array }, b: { readonly key: Uint8Array }): number {
+  return compareKeys(a.key, b.key);
 }
 
 /** Returns the version at which the request changed its key, if it did. */

@@ -35,28 +35,36 @@ async function compete(sim: SimCluster, clients: Kv<string>[], swapped: Swapped)
   await Promise.all(clients.flatMap((kv, at) => KEYS.map((key) => swapUntilEnd(kv, at, key))));
 }
 
-test('snapshots of contended keys have the last successful change, and never a failed one', () =>
-  onQuietCluster({}, async (sim, kv) => {
-    const clients = [];
-    for (const id of ['n1', 'n2', 'n3']) clients.push((await connectOnlyTo(sim, id)).kv);
-    const swapped: Swapped = new Map(KEYS.map((key) => [key, new Map<string, Version>()]));
-    const [wrong, lost]: [string[], string[]] = [[], []];
-    for (let count = 0; count < SNAPSHOTS; count++) {
-      const holding = holdSnapshotVia(kv);
-      await sim.sleep(MARGIN_MS - CONTENTION_MS);
-      await compete(sim, clients, swapped);
-      const snapshot = await holding;
-      const pages = await collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0)).catch(
-        (error: KvError) => void lost.push(error.message),
-      );
-      for (const { keyText, value = NO_BYTES } of pages?.flat() ?? []) {
-        const changes = [...(swapped.get(keyText) ?? [])].sort((a, b) => compareVersions(a[1], b[1]));
-        const [expected] = changes.findLast(([, { wallMs }]) => wallMs <= snapshot.snapshotMs) ?? [];
-        const found = Buffer.from(value).toString();
-        if (found !== expected) wrong.push(`${keyText} is '${found}' instead of '${expected}'`);
+test.each([3, 2])(
+  'with %i nodes up, a snapshot has the last successful change, and never a failed one',
+  (count) =>
+    onQuietCluster({}, async (sim, kv) => {
+      if (count === 2) sim.machine('n3').crash(/* powerLoss */ true);
+      const clients = [];
+      for (const id of ['n1', 'n2', 'n3'].slice(0, count))
+        clients.push((await connectOnlyTo(sim, id)).kv);
+      const swapped: Swapped = new Map(KEYS.map((key) => [key, new Map<string, Version>()]));
+      const [wrong, lost]: [string[], string[]] = [[], []];
+      for (let taken = 0; taken < SNAPSHOTS; taken++) {
+        const holding = holdSnapshotVia(kv);
+        await sim.sleep(MARGIN_MS - CONTENTION_MS);
+        await compete(sim, clients, swapped);
+        const snapshot = await holding;
+        const pages = await collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0)).catch(
+          (error: KvError) => void lost.push(error.message),
+        );
+        for (const { keyText, value = NO_BYTES } of pages?.flat() ?? []) {
+          const changes = [...(swapped.get(keyText) ?? [])].sort((a, b) =>
+            compareVersions(a[1], b[1]),
+          );
+          const [expected] =
+            changes.findLast(([, { wallMs }]) => wallMs <= snapshot.snapshotMs) ?? [];
+          const found = Buffer.from(value).toString();
+          if (found !== expected) wrong.push(`${keyText} is '${found}' instead of '${expected}'`);
+        }
+        expect(pages?.flat() ?? KEYS).toHaveLength(KEYS.length);
+        await snapshot.release();
       }
-      expect(pages?.flat() ?? KEYS).toHaveLength(KEYS.length);
-      await snapshot.release();
-    }
-    expect({ wrong, lost }).toEqual({ wrong: [], lost: [] });
-  }));
+      expect({ wrong, lost }).toEqual({ wrong: [], lost: [] });
+    }),
+);

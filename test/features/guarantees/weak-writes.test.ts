@@ -15,7 +15,7 @@ import { REGION_ROUND_TRIP_MS } from '../../sim/world/regions.js';
 import { replacing, withChangingCluster } from '../membership/changing-cluster.js';
 import { inRegions } from '../regions/stage.js';
 import { around } from '../transactions/interference.js';
-import { cutOff, heal } from './faults.js';
+import { cutOff, fillDisks, heal } from './faults.js';
 import { connectOnlyTo, keepDistantKeyUnstaged, resultOf } from './requests.js';
 
 type Rival = (kv: Kv<string>, key: string) => Promise<unknown>;
@@ -226,4 +226,15 @@ test('during an upgrade, the coordinator defends a write for replicas of the old
     );
     const race = { via: ['n3', 'n1'], options: ONE, spreadMs: 2 } as const;
     expect(await findLostWrites(sim, failCas, race)).toEqual([]);
+  }));
+
+test('a round gets past the holders of a write although the replica without it has a full disk', () =>
+  withSimCluster(3, { antiEntropyMs: 3_600_000 }, async (sim) => {
+    const { kv } = await connectOnlyTo(sim, 'n1');
+    await kv.put('k', 'old', ALL);
+    await sim.store(['n2', 'n3'], 'k', 'new');
+    fillDisks(sim, 'n1', /* hasReserve */ false);
+    sim.machine('n3').disk.slowness = 20;
+    expect(await failCas(kv, 'k')).toMatchObject({ swapped: false, found: { value: 'new' } });
+    expect(sim.node('n1').coordinator.counters.rounds).toBeLessThan(5);
   }));

@@ -85,7 +85,7 @@ export function withoutEarlyResolution(): void {
 /** All rounds are ordinary ones, as with five replicas. */
 export function withoutGuards(): void {
   withoutEarlyResolution();
-  around(Round, 'prepare', (prepare, [, defenders]) => prepare(false, defenders));
+  around(Round, 'prepare', (prepare, [, preferred]) => prepare(false, preferred));
 }
 
 /** Pauses the next commit when only its first key has the new value. */

@@ -24,6 +24,7 @@ import { encodeLastLeasedBallot, LEASE_MS } from '../../../src/core/paxos/ballot
 import { isHidden } from '../../../src/core/records/horizon.js';
 import {
   decodeRecord,
+  changedVersionOf,
   encodeRecord,
   isLeased,
   versionOf,
@@ -218,6 +219,25 @@ describe('a round of a key', () => {
     expect(other).toMatchObject({
       result: { code: RESULT_CODES.applied, version: prepared.ballot },
     });
+  });
+
+  test.each([
+    ['goes above it', { isFresh: true, storedMs: 1_000, changedMs: 9_001 }],
+    [
+      'goes above it, also if it is stored already',
+      { isFresh: true, storedMs: 1_100, changedMs: 9_001 },
+    ],
+    ['loses to a newer change', { isFresh: true, storedMs: 1_200, changedMs: 1_200 }],
+    ['is refused if it is a retry', { isFresh: false, storedMs: 1_000, changedMs: undefined }],
+  ])('a plain write that has met a future version on another replica %s', (_, row) => {
+    const value = Buffer.from('value');
+    const record = encodeRecord(KEY, { version: at(row.storedMs), tombstone: false, value });
+    const clock = { nowMs: 1_300, maxAcceptedWallMs: 1_800 };
+    const prepared = { record, horizon: ZERO_VERSION, ballot: at(9_001), ...clock };
+    const change = { kind: 'plain', next: { value }, followsWrongClock: true } as const;
+    const result = decide({ key: KEY, id: at(1_100), change, isFresh: row.isFresh }, prepared);
+    const changed = result.kind === 'propose' ? changedVersionOf(result.record) : undefined;
+    expect(changed?.wallMs).toBe(row.changedMs);
   });
 
   test('does not place a plain write above a later write if clients may already have read it', () => {

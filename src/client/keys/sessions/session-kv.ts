@@ -207,10 +207,11 @@ export class SessionKv<V> implements KvSession<V> {
     reader: RecordReader<R>,
   ): Promise<R | undefined> {
     const { connection, prefix, profile } = this.#view;
-    let { version } = seen;
+    const required = seen.version;
+    let version = required;
     const plan = planRequest(
       { ...profile.read, isSessionRead: true },
-      { ...options, minVersion: version },
+      { ...options, minVersion: required },
     );
     connection.checkOpen(/* isStep */ true);
     throwIfCancelled(plan.signal);
@@ -227,6 +228,9 @@ export class SessionKv<V> implements KvSession<V> {
     getRequestState(connection).backlog.startBefore(key);
     new ClientGet(connection, key, plan, { ...reader, onRecord }, result, /* index */ 0).submit();
     const found = await result.promise;
+    // An older change is returned only if all replicas confirm that the required one never took
+    // effect. Later reads need not ask them again.
+    if (seen.version === required) seen.version = version;
     this.#seenVersions.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {
       seen.majorityVersion = version;

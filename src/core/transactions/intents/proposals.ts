@@ -114,14 +114,14 @@ export function decideWithIntents(
 
   const intent = decodeIntent(record);
   if (record === undefined || intent === undefined) {
-    const current = record && applyMissedWrite(decodeRecord(record) as RecordFields, missedWrite);
+    const current = record && applyMissedWrite(decodeRecord(record) as RecordFields, prepared);
     if (step?.kind !== 'place') return proposeReadOrWrite(request, prepared, current);
     return proposeSameValue(key, current, prepared, step);
   }
 
   const outcome = resolved?.get(intent.attempt);
   if (outcome !== undefined && canResolveAt(ballot, outcome)) {
-    const fields = applyMissedWrite(resolveIntent(record, outcome, intent), missedWrite);
+    const fields = applyMissedWrite(resolveIntent(record, outcome, intent), prepared);
     const current = recordCommitIfClockWasWrong(fields, intent, outcome, prepared);
     if (change.kind !== 'read') return proposeReadOrWrite(request, prepared, current);
     return proposeSameValue(key, current, prepared, step);
