@@ -465,7 +465,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.#advanceAcceptPhase();
     // All replicas have responded. Store hints for those that missed the chosen record.
     if (tally.isComplete && this.#wasChosen) {
-      keepHints(this.context, this.key, this.#route.peers, this.responses);
+      keepHints(this.context, this.key, this.#route.peers, this.responses, this.#defenders);
     }
   }
 

@@ -1,4 +1,5 @@
 import { invariant } from '../../core/invariant.js';
+import { hasSlot, NO_SLOTS, type Slots } from '../../core/quorums/slots.js';
 import { isRefusedByPromise, isStored, type SlotResponse } from '../responses.js';
 import type { CoordinatorContext } from '../context.js';
 import type { PeerState } from '../peers/peer-state.js';
@@ -17,15 +18,19 @@ import type { PeerState } from '../peers/peer-state.js';
  *
  * - If it promised a higher Paxos ballot, the round with that ballot sends it the key.
  * - If it promised a horizon, the replicas compare their data before that horizon takes effect.
+ *
+ * The `defenders` of a plain write refuse in the same form, but do get a hint.
  */
 export function keepHints(
   context: CoordinatorContext,
   key: Uint8Array,
   peers: readonly PeerState[],
   responses: readonly SlotResponse[],
+  defenders: Slots = NO_SLOTS,
 ): void {
   for (let slot = 0; slot < peers.length; slot++) {
-    if (isStored(responses[slot]) || isRefusedByPromise(responses[slot])) continue;
+    if (isStored(responses[slot])) continue;
+    if (isRefusedByPromise(responses[slot]) && !hasSlot(defenders, slot)) continue;
     invariant(responses[slot] !== 'pending', 'hints were kept before all replicas had answered');
     const holder = chooseHintHolder(peers, responses);
     if (holder === undefined) return;

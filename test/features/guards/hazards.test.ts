@@ -324,8 +324,10 @@ describe('the values of a transaction, sent before its decision is chosen,', () 
 
 test('a coordinator whose replica is out of date falls back to an ordinary round without a backoff', () =>
   onNodes('abc', async (sim) => {
-    await sim.store(['n2', 'n3'], 'key', 'missed');
     setZonesApart(sim);
+    // The coordinator learns the distance, or it would take its peers for silent.
+    for (let count = 0; count < 20; count++) await put(sim, 'n1', 'v', { key: `other ${count}` });
+    await sim.store(['n2', 'n3'], 'key', 'missed');
     await sim.sleep(5);
     let answer: NodeResponse | undefined;
     const cas = async () => (answer = await put(sim, 'n1', 'cas', IF_ABSENT));

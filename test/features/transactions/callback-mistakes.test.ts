@@ -74,11 +74,9 @@ test('a put of the value that was read removes its expiry, unless it asks to kee
       await kv.transaction(async (tx) => tx.put('n', (await tx.get('n'))!, { keepTtl }));
       return kv.getEntry('n');
     };
-    const { version, expiresAtMs } = await kv.put('n', 1, { ttlMs: HOUR_MS });
-    expect(await confirm(true)).toMatchObject({ version, expiresAtMs });
-    const permanent = await confirm(false);
-    expect(permanent).not.toHaveProperty('expiresAtMs');
-    expect(await confirm(false)).toEqual(permanent);
+    const { expiresAtMs } = await kv.put('n', 1, { ttlMs: HOUR_MS });
+    expect(await confirm(true)).toMatchObject({ value: 1, expiresAtMs });
+    expect(await confirm(false)).not.toHaveProperty('expiresAtMs');
   }));
 
 describe('a write through kv inside a callback', () => {

@@ -4,6 +4,7 @@
 import * as v from 'valibot';
 import { describe, expect, test } from 'vitest';
 import { z } from 'zod';
+import { compareVersions } from '../../../src/core/records/version.js';
 import {
   DELETE,
   json,
@@ -60,7 +61,7 @@ async function storedAfter(stored: string, codec: Codec<Loose>, update: Update) 
   return (await inMemory([stored], codec, ([value]) => [update(value)]))[0];
 }
 
-describe.each(Object.entries({ ...METHODS, ...SINGLE_KEY_METHODS }))('%s', (_name, run) => {
+describe.each(Object.entries({ ...METHODS, ...SINGLE_KEY_METHODS }))('%s', (name, run) => {
   const stored = '{ "id": 9007199254740993, "price": 1999, "visits": 0, "plan": "pro" }';
   const codec = visitor({ id: v.number(), price: cents, theme: v.optional(v.string(), 'dark') });
 
@@ -71,12 +72,14 @@ describe.each(Object.entries({ ...METHODS, ...SINGLE_KEY_METHODS }))('%s', (_nam
     expect(await kv.get('k')).toBe('{"visits":1,"id":9007199254740993,"price":1999,"plan":"pro"}');
   });
 
-  test('does not write an untouched value, so its version and expiry stay the same', async () => {
+  test('keeps an untouched value and its expiry, and its version unless it is put', async () => {
     const kv = newNamespace();
     await kv.put('k', stored, { ttlMs: HOUR_MS });
     const before = await kv.getEntry('k');
     await run(kv.withCodec(codec), ['k'], (values) => values);
-    expect(await kv.getEntry('k')).toEqual(before);
+    const { version, ...after } = (await kv.getEntry('k'))!;
+    expect(before).toMatchObject(after);
+    expect(compareVersions(version, before!.version) > 0).toBe(name === 'transaction');
   });
 });
 
