@@ -141,6 +141,22 @@ export interface KvErrorDetails {
   readonly retryable?: boolean;
 }
 
+let omitsStackTraces = false;
+
+/**
+ * Runs `work`, during which a new `KvError` gets no stack trace unless it reports a defect. Use it
+ * where errors come in bulk, because a trace costs more than serving a call.
+ */
+export function withoutStackTraces<T>(work: () => T): T {
+  const previous = omitsStackTraces;
+  omitsStackTraces = true;
+  try {
+    return work();
+  } finally {
+    omitsStackTraces = previous;
+  }
+}
+
 /**
  * The error type for all failed operations. A missing key and a compare-and-set mismatch are normal
  * results, not errors.
@@ -167,7 +183,12 @@ export class KvError extends Error {
   readonly advice: string;
 
   constructor(code: ErrorCode, message: string, details: KvErrorDetails = {}) {
+    const { stackTraceLimit } = Error;
+    const omitsTrace = omitsStackTraces && code !== 'INTERNAL';
+    // Unlike an assignment, this does not throw under --frozen-intrinsics.
+    if (omitsTrace) Reflect.set(Error, 'stackTraceLimit', 0);
     super(message, details.cause === undefined ? undefined : { cause: details.cause });
+    if (omitsTrace) Reflect.set(Error, 'stackTraceLimit', stackTraceLimit);
     this.code = code;
     this.outcome = details.outcome ?? 'none';
     this.retryable = details.retryable ?? ERROR_CODES[code].retryable;

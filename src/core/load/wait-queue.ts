@@ -1,7 +1,7 @@
 // Queues that shed load under sustained overload. Nodes and the SDK use them for calls that are
 // waiting for a concurrency limit or for a key.
 
-import { KvError } from '../errors.js';
+import { KvError, withoutStackTraces } from '../errors.js';
 import {
   QUEUE_GROWTH_FACTOR,
   OVERLOAD_INTERVALS,
@@ -156,15 +156,7 @@ export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
   }
 }
 
-/**
- * Creates the error for a shed call. It has no stack trace, which would cost as much as serving the
- * call.
- */
+/** Creates the error for a shed call. */
 export function createOverloadedError(message: string, advice: string): KvError {
-  const limit = Error.stackTraceLimit;
-  // Unlike an assignment, this does not throw under --frozen-intrinsics.
-  Reflect.set(Error, 'stackTraceLimit', 0);
-  const error = new KvError('OVERLOADED', message, { advice });
-  Reflect.set(Error, 'stackTraceLimit', limit);
-  return error;
+  return withoutStackTraces(() => new KvError('OVERLOADED', message, { advice }));
 }

@@ -9,7 +9,13 @@
 // reading pauses.
 
 import { NO_BYTES } from '../../core/bytes.js';
-import { invalidArgument, KvError, messageOf, type ErrorCode } from '../../core/errors.js';
+import {
+  invalidArgument,
+  KvError,
+  messageOf,
+  withoutStackTraces,
+  type ErrorCode,
+} from '../../core/errors.js';
 import { SLOW_FRAME_MS } from '../../core/load/tuning.js';
 import { decodeCallFrame, MAX_MESSAGES, tooManyError } from '../messages/frame-decoder.js';
 import { FrameSplitter, joinChunks } from '../messages/frame-splitter.js';
@@ -65,7 +71,7 @@ export class ServerChannel {
     const frames = new FrameSplitter(ports.maxMessageBytes, {
       // Join the chunks. Otherwise a record that spans chunks would be copied, while its key, a
       // view, would still keep a whole chunk in memory.
-      onFrame: (chunks) => this.#onFrame(joinChunks(chunks)),
+      onFrame: (chunks) => withoutStackTraces(() => this.#onFrame(joinChunks(chunks))),
       onPartialFrame: (bytes) => this.#onPartialFrame(bytes),
       onTooLarge: (problem) => this.#abort(new KvError('OVERLOADED', problem)),
     });

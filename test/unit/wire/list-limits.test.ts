@@ -4,11 +4,13 @@ import { join } from 'node:path';
 import { Client, credentials } from '@grpc/grpc-js';
 import protobuf from 'protobufjs-8';
 import { afterAll, beforeAll, expect, test, vi } from 'vitest';
+import { invalidArgument } from '../../../src/core/errors.js';
 import { FrameWriter } from '../../../src/wire/messages/frame-writer.js';
 import { checkLists } from '../../../src/wire/messages/list-limits.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { decodePageRequest } from '../../../src/wire/messages/range-codec.js';
 import { passThrough } from '../../../src/wire/messages/services.js';
+import { ChannelResponder } from '../../../src/wire/server/channel-responder.js';
 import { startFakeNode, type FakeNode } from '../../support/fake-node.js';
 import { ROOT } from '../../support/paths.js';
 import { endOf, HELLO, openRaw } from './raw-client.js';
@@ -134,4 +136,18 @@ test.each([
     code: 'INVALID_ARGUMENT',
     message: expect.stringContaining(`${field}: too many`),
   });
+});
+
+test('the refusals of invalid calls capture no stack trace, which would stall the node', async () => {
+  const responder = ChannelResponder.prototype as unknown as { refuse(...args: unknown[]): void };
+  using refuse = vi.spyOn(responder, 'refuse');
+  const channel = openRaw(client);
+  channel.stream.write(new FrameWriter().hello(HELLO).finish());
+  const calls = [{ ...batchOfWrites(0), version: Buffer.of(1) }];
+  channel.stream.end(Buffer.from(v1.CallFrame.encode({ calls }).finish()));
+  await endOf(channel);
+  const stacks = refuse.mock.calls.map((args) => (args[2] as Error).stack);
+  expect(stacks).toHaveLength(4_096);
+  expect(stacks.find((stack) => stack?.includes('\n'))).toBeUndefined();
+  expect(invalidArgument('key', 'elsewhere').stack).toContain('\n');
 });
