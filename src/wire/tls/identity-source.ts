@@ -104,8 +104,9 @@ export class IdentitySource {
     // 0o004 is read permission for everyone, and 0o044 adds the group. The group's bit is how a
     // file's owner hands it to this process: Kubernetes mounts a secret as root's, with the pod's
     // group, and systemd adds an access list to a credential, whose mask shows as that bit.
+    const isOwnGroup = process.getgroups?.().includes(gid) === true;
     const isHandedOver =
-      uid === 0 || (uid !== process.geteuid?.() && process.getgroups?.().includes(gid) === true);
+      uid === 0 ? gid === 0 || isOwnGroup : uid !== process.geteuid?.() && isOwnGroup;
     return (mode & (isHandedOver ? 0o004 : 0o044)) === 0 ? undefined : file;
   }
 

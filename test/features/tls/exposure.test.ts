@@ -125,6 +125,7 @@ test.skipIf(process.geteuid?.() !== 0).each([
   ['a Kubernetes Secret with an fsGroup', 0, 1000, 0o440, false],
   ['a Kubernetes Secret with the default mode', 0, 1000, 0o644, true],
   ['a credential of systemd, with an access list', 0, 0, 0o440, false],
+  ["root's, shared with another group", 0, 1001, 0o640, true],
   ['a Docker secret with the default mode', 0, 0, 0o444, true],
   ["another user's, shared with its group", 1001, 1000, 0o640, false],
   ["another user's, shared with another group", 1001, 1001, 0o640, true],
