@@ -32,6 +32,8 @@ const DAY_MS = 86_400_000;
 /** Ten years. */
 const CA_VALIDITY_MS = 3_653 * DAY_MS;
 const IDENTITY_VALIDITY_MS = 398 * DAY_MS;
+/** Apple's TLS verifier refuses a server's certificate with a longer validity period. */
+const MAX_SERVER_PERIOD_MS = 825 * DAY_MS;
 
 /** Describes a file that a command has written. */
 export interface IssuedFile {
@@ -61,6 +63,8 @@ export interface RenewalOptions {
   readonly onFormerMember?: (name: string) => void;
   /** Is called for each identity whose new certificate would be rejected too. */
   readonly onRevoked?: (name: string, reason: string) => void;
+  /** Is called for each node whose kept start makes its period too long for Apple's verifier. */
+  readonly onLongPeriod?: (name: string) => void;
 }
 
 /** The contents of `ca.pem`. */
@@ -193,7 +197,7 @@ export class CaFolder {
     which: 'due' | 'all' | readonly string[],
     renewal: RenewalOptions = {},
   ): Promise<IssuedFile[]> {
-    const { validForMs, members } = renewal;
+    const { members } = renewal;
     const explicitNames = typeof which === 'string' ? undefined : which;
     const loadedIdentities = await this.#loadIdentities(explicitNames);
     if (members !== undefined) this.#setMembers(members);
@@ -217,7 +221,7 @@ export class CaFolder {
     );
     this.state = { ...this.state, authorities: await Promise.all(renewed) };
     await this.#saveCa();
-    return this.#reissue(chosen, validForMs, revocations);
+    return this.#reissue(chosen, renewal, revocations);
   }
 
   /**
@@ -250,7 +254,7 @@ export class CaFolder {
     this.state = isLastRun
       ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
       : { ...this.state, rotationRuns: run };
-    const issued = await this.#reissue(identities, renewal.validForMs, revocations);
+    const issued = await this.#reissue(identities, renewal, revocations);
     // Move skipped identities away, because a file signed by the old CA would make every later
     // renewal fail.
     const skipped = isLastRun ? loadedIdentities.filter((one) => !identities.includes(one)) : [];
@@ -359,7 +363,7 @@ export class CaFolder {
    */
   async #reissue(
     identities: readonly IdentitySource[],
-    validForMs: number | undefined,
+    { validForMs, onLongPeriod }: RenewalOptions,
     revocations: RevocationsByName | undefined,
   ): Promise<IssuedFile[]> {
     const issued: IssuedFile[] = [];
@@ -370,6 +374,8 @@ export class CaFolder {
         revocations !== undefined && findLastingRejection(revocations, holder) === undefined;
       const validity = mayStartNow ? fresh : backdate(fresh, holder.notBeforeMs);
       issued.push(await this.#issueIdentity(holder.name, holder.role, validity));
+      if (holder.role === NODE_ROLE && isTooLongForApple(validity) && !isTooLongForApple(fresh))
+        onLongPeriod?.(holder.name);
     }
     return issued;
   }
@@ -472,6 +478,10 @@ function validityFromNow(validForMs = IDENTITY_VALIDITY_MS): Validity {
 function backdate(validity: Validity, notBeforeMs: number): Validity {
   if (notBeforeMs >= validity.notBeforeMs) return validity;
   return { ...validity, notBeforeMs, renewedAtMs: validity.notBeforeMs };
+}
+
+function isTooLongForApple({ notBeforeMs, notAfterMs }: Validity): boolean {
+  return notAfterMs - notBeforeMs > MAX_SERVER_PERIOD_MS;
 }
 
 /**

@@ -93,6 +93,11 @@ of the old one instead, because a later start would escape a revocation made by 
             `skipped ${name}: it is not in the member list. Delete its file, or renew it with: kvctl cert renew ${name} --in ${options.in}`,
           );
         },
+        onLongPeriod(name) {
+          note(
+            `warning: the certificate of ${name} has kept its start, so it is now valid for over 825 days. Clients that use Apple's TLS verifier refuse it; the SDK does not. To reset it, renew ${name} again while the cluster is reachable, or with --revocations.`,
+          );
+        },
         onRevoked(name, reason) {
           isAnySkipped = true;
           const remedy = `kvctl readmit ${name}, and then kvctl cert renew ${name} --in ${options.in}`;

@@ -161,6 +161,19 @@ describe('the folder of a CA', () => {
     }
   });
 
+  test("reports the nodes whose kept start makes their period too long for Apple's verifier", async () => {
+    const now = vi.spyOn(Date, 'now');
+    const reported: string[][] = [];
+    for (const fetchRevocations of [undefined, undefined, async () => new Map()]) {
+      now.mockReturnValue(Date.now() + 300 * DAY_MS);
+      const names: string[] = [];
+      const onLongPeriod = (name: string) => void names.push(name);
+      await CaFolder.open(prod).renew('due', { fetchRevocations, onLongPeriod });
+      reported.push(names);
+    }
+    expect(reported).toEqual([[], ['n1', 'n2', 'n3'], []]);
+  });
+
   test('renews a certificate that a wrong clock had dated in the future so that it is valid at once', async () => {
     const now = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 100 * DAY_MS);
     await CaFolder.open(prod).add('shop', 'writer');
