@@ -89,6 +89,7 @@ export function reportWithoutIdentity({ insecure = false }: ExposureOptions): Id
     // Without TLS, all fields but `insecure` have their empty values.
     tls: false,
     issuedAtMs: 0,
+    renewedAtMs: 0,
     insecure,
     stale: '',
     certificates: [],

@@ -40,8 +40,8 @@ interface NodesAndTime {
   readonly nodes: readonly NodeReport[];
   /** The current time according to a node, because this machine's clock may be wrong. */
   readonly wallMs: number;
-  /** The ids of the access record's replicas. */
-  readonly replicas: readonly string[];
+  /** The access record's replicas. */
+  readonly replicas: readonly NodeReport[];
 }
 
 export interface AccessChange {
@@ -80,7 +80,7 @@ export async function fetchNodesAndTime(settings: Settings): Promise<NodesAndTim
   const status = await fetchClusterStatus(settings);
   const { cluster, nodes } = status;
   const { wallMs } = nodes.find(({ report }) => report?.state === 'serving')?.report ?? cluster;
-  return { nodes, wallMs, replicas: idsOf(findKeyReplicas(status, ACCESS_KEY)) };
+  return { nodes, wallMs, replicas: findKeyReplicas(status, ACCESS_KEY) };
 }
 
 /** Stores the change, waits until every node has applied it, and prints the result. */

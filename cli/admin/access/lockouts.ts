@@ -4,7 +4,9 @@
 import { isDeepStrictEqual } from 'node:util';
 import {
   findRejectionReason,
+  issuedAtMsOf,
   rejects,
+  type CertificateDates,
   type Revocation,
   type RevocationsByName,
 } from '../../../src/core/access/revocations.js';
@@ -16,12 +18,12 @@ import type { Settings } from '../../options/settings.js';
 
 /**
  * Throws if the change would leave nobody able to undo it: if it rejects this command's certificate,
- * or revokes so many of the access record's `replicas` that the others are no quorum.
+ * or revokes so many of the access record's `replicas` that those left running are no quorum.
  */
 export function checkLockouts(
   before: RevocationsByName,
   after: RevocationsByName,
-  replicas: readonly string[],
+  replicas: readonly NodeReport[],
   { identity }: Pick<Settings, 'identity'>,
 ): void {
   const holder = identity?.identity.holder;
@@ -32,56 +34,64 @@ export function checkLockouts(
       "Nothing was changed. Run the command with another admin's or a node's --identity. `kvctl cert add NAME --role admin` creates an admin.",
     );
   }
-  const listRevoked = (revocations: RevocationsByName) =>
-    replicas.filter((id) => revocations.get(id)?.state === 'revoked');
-  const revokedIds = listRevoked(after);
-  const hasQuorum = replicas.length - revokedIds.length >= majority(replicas.length);
-  if (hasQuorum || revokedIds.length <= listRevoked(before).length) return;
+  // A replica that is down may never return.
+  const listAbsent = (revocations: RevocationsByName) =>
+    replicas.filter(({ id, report }) => !report || revocations.get(id)?.state === 'revoked');
+  const absentIds = listAbsent(after).map(({ id }) => id);
+  const hasQuorum = replicas.length - absentIds.length >= majority(replicas.length);
+  if (hasQuorum || absentIds.length <= listAbsent(before).length) return;
   throw refusalError(
     'LOCKOUT',
-    `without ${revokedIds.join(' and ')}, the cluster would have no quorum, not even for kvctl readmit`,
-    "Nothing was changed. First readmit or remove a revoked member. If a node's identity was stolen, replace the CA: kvctl cert renew --new-ca",
+    `without ${absentIds.join(' and ')}, the cluster would have no quorum, not even for kvctl readmit`,
+    "Nothing was changed. First start a member that is down, or readmit or remove a revoked one. If a node's identity was stolen, replace the CA: kvctl cert renew --new-ca",
   );
 }
 
 /**
- * The start assumed for a certificate that cannot be inspected. It precedes every revocation, so
+ * The dates assumed for a certificate that cannot be inspected. They precede every revocation, so
  * every revocation of the name counts as a possible lockout.
  */
-const UNKNOWN_ISSUE_TIME = 0;
+const UNKNOWN_DATES: CertificateDates = { notBeforeMs: 0 };
 
 /**
- * Returns the start of each certificate that must keep working, by name: those of all members
- * and the one that this command runs with. The time is unknown for a member that is down, is
+ * Returns the dates of each certificate that must keep working, by name: those of all members
+ * and the one that this command runs with. They are unknown for a member that is down, is
  * joining, or has no identity file yet.
  */
 export function listEssentialCertificates(
   nodes: readonly NodeReport[],
   { identity }: Pick<Settings, 'identity'>,
-): Map<string, number> {
-  const issuedAtMs = new Map<string, number>();
+): Map<string, CertificateDates> {
+  const dates = new Map<string, CertificateDates>();
   // A node's list of peers may name nodes that are not in `nodes`, so all peers are entered first,
-  // with an unknown time. The second loop fills in the known times.
+  // with unknown dates. The second loop fills in the known ones.
   for (const { nodeId } of nodes.flatMap(({ report }) => report?.peers ?? []))
-    issuedAtMs.set(nodeId, UNKNOWN_ISSUE_TIME);
-  for (const { id, report } of nodes)
-    issuedAtMs.set(id, report?.identity?.tls ? report.identity.issuedAtMs : UNKNOWN_ISSUE_TIME);
-  if (identity !== undefined) {
-    const { name, notBeforeMs } = identity.identity.holder;
-    issuedAtMs.set(name, Math.min(notBeforeMs, issuedAtMs.get(name) ?? Infinity));
+    dates.set(nodeId, UNKNOWN_DATES);
+  for (const { id, report } of nodes) {
+    const { issuedAtMs = 0, renewedAtMs = 0 } = report?.identity ?? {};
+    dates.set(id, { notBeforeMs: issuedAtMs, renewedAtMs });
   }
-  return issuedAtMs;
+  if (identity !== undefined) {
+    const { holder } = identity.identity;
+    // The command may use another certificate of a member's name.
+    const member = dates.get(holder.name) ?? holder;
+    dates.set(holder.name, {
+      notBeforeMs: Math.min(holder.notBeforeMs, member.notBeforeMs),
+      renewedAtMs: Math.min(issuedAtMsOf(holder), issuedAtMsOf(member)),
+    });
+  }
+  return dates;
 }
 
 /**
  * Adds saved revocations to the current ones. It lifts no revocation, and undoes no later
- * readmission. It skips those that would reject a certificate in `issuedAtMs`, because a file may
+ * readmission. It skips those that would reject a certificate in `essential`, because a file may
  * come from a cluster that uses the same names.
  */
 export function addRevocations(
   current: RevocationsByName,
   saved: RevocationsByName,
-  issuedAtMs: ReadonlyMap<string, number>,
+  essential: ReadonlyMap<string, CertificateDates>,
 ): { revoked: RevocationsByName; added: string[]; skipped: string[] } {
   const revoked = new Map(current);
   const added: string[] = [];
@@ -90,8 +100,8 @@ export function addRevocations(
     const old = current.get(name);
     const merged = mergeRevocation(old, revocation);
     if (isDeepStrictEqual(merged, old)) continue;
-    const notBeforeMs = issuedAtMs.get(name);
-    if (notBeforeMs === undefined || !rejects(merged, { notBeforeMs })) {
+    const certificate = essential.get(name);
+    if (certificate === undefined || !rejects(merged, certificate)) {
       revoked.set(name, merged);
       added.push(name);
       continue;
@@ -99,7 +109,7 @@ export function addRevocations(
     skipped.push(name);
     // If the certificate is newer than the revocation, the older ones can still be rejected.
     const dated = mergeRevocation(old, { ...revocation, state: 'dated' });
-    if (!rejects(dated, { notBeforeMs })) revoked.set(name, dated);
+    if (!rejects(dated, certificate)) revoked.set(name, dated);
   }
   return { revoked, added, skipped };
 }

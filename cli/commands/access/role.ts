@@ -15,6 +15,7 @@ import type { Revocation, RevocationsByName } from '../../../src/core/access/rev
 import { withKv } from '../../options/connection.js';
 import { notFoundError, usageError, type CommandFailure } from '../../output/failure.js';
 import { readAccessFile } from '../../admin/access/access-file.js';
+import { describeDatedRevocations } from '../../admin/access/dated-revocations.js';
 import { formatIsoTime } from '../../output/entry-view.js';
 import { isJson, note, printRows, printView, writeData, type Column } from '../../output/output.js';
 import { changeAccess, decodeStoredAccess } from '../../admin/access/change-access.js';
@@ -81,6 +82,7 @@ function listCommand(): KvCommand {
         await printRows(output, REVOKED_COLUMNS, [...record.revoked]);
       }
       note(`Built in: ${[...BUILT_IN_ROLES.keys()].join(', ')}.`);
+      for (const line of describeDatedRevocations(record.revoked)) note(line);
     },
   );
 }

@@ -3,6 +3,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { AccessRecord } from '../../../src/core/access/access-record.js';
+import type { CertificateDates } from '../../../src/core/access/revocations.js';
 import { addRevocations } from '../../admin/access/lockouts.js';
 
 export interface AccessPlan {
@@ -21,12 +22,12 @@ export interface AccessPlan {
 
 /**
  * Adds a saved access record to the current one, without changing a role or lifting a revocation.
- * `issuedAtMs` maps the name of each certificate that must stay valid to its start.
+ * `essential` maps the name of each certificate that must stay valid to its dates.
  */
 export function planAccessRestore(
   current: AccessRecord,
   saved: AccessRecord,
-  issuedAtMs: ReadonlyMap<string, number>,
+  essential: ReadonlyMap<string, CertificateDates>,
 ): AccessPlan {
   const roles = new Map(current.roles);
   const addedRoles: string[] = [];
@@ -39,8 +40,8 @@ export function planAccessRestore(
   }
 
   // `revoked` merges both lists of revocations, except for the `skipped` saved ones, which would
-  // reject a certificate in `issuedAtMs`.
-  const { revoked, added, skipped } = addRevocations(current.revoked, saved.revoked, issuedAtMs);
+  // reject a certificate in `essential`.
+  const { revoked, added, skipped } = addRevocations(current.revoked, saved.revoked, essential);
   return {
     record: { roles, revoked },
     addedRoles,

@@ -140,10 +140,10 @@ async function applyAccess(
 
   const cluster = await fetchNodesAndTime(settings);
   const { nodes } = cluster;
-  // The plan needs to know when the certificates of the members and of this command start, so that
-  // it revokes none of them.
-  const issuedAtMs = listEssentialCertificates(nodes, settings);
-  let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);
+  // The plan needs to know when the certificates of the members and of this command were issued, so
+  // that it revokes none of them.
+  const essential = listEssentialCertificates(nodes, settings);
+  let plan = planAccessRestore(decodeStoredAccess(current), saved, essential);
   if (isDeepStrictEqual(plan.record, decodeStoredAccess(current)))
     return reportPlan(plan, saved, isDryRun);
   // The nodes check this too, but a dry run sends them no write.
@@ -154,7 +154,7 @@ async function applyAccess(
   const change = {
     edit(stored: Uint8Array | undefined): AccessRecord {
       // Plan again, because the record may have changed since it was read above.
-      plan = planAccessRestore(decodeStoredAccess(stored), saved, issuedAtMs);
+      plan = planAccessRestore(decodeStoredAccess(stored), saved, essential);
       return plan.record;
     },
   };

@@ -3,12 +3,14 @@
 // problem, with advice).
 
 import { setTimeout as sleep } from 'node:timers/promises';
+import { ACCESS_KEY, decodeAccessIfValid } from '../../../src/core/access/access-record.js';
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { reservedKey } from '../../../src/core/reserved-keys.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { printable } from '../../output/byte-text.js';
 import { fetchClusterStatus } from '../../admin/node-reports.js';
+import { describeDatedRevocations } from '../../admin/access/dated-revocations.js';
 import { describeUpgrade } from '../../admin/upgrade-view.js';
 import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
@@ -97,16 +99,19 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   const recordSlowReportError = (error: unknown) =>
     void slowReportErrors.push(requireKvError(error));
   const probeErrors = new Map<string, KvError | undefined>();
+  let revocationNotes: Promise<string[]> | undefined;
   const { cluster, nodes } = await fetchClusterStatus(
     settings,
     // Runs on each node between its two status calls.
-    async (client, { nodeId }) => {
+    async (client, { nodeId, state, access }) => {
       const pause = sleep(SAMPLE_INTERVAL_MS);
       const welcome = await client.describe();
       detailsByNode.set(nodeId, {
         welcome,
         slow: await client.slow().catch(recordSlowReportError),
       });
+      if (settings.identity !== undefined && state === 'serving' && access?.version)
+        await (revocationNotes ??= fetchRevocationNotes(client));
       if (shouldProbe) probeErrors.set(nodeId, await probe(client, nodeId).catch(requireKvError));
       await pause;
     },
@@ -135,6 +140,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
     ...describeTradeOffs(status),
     ...listPartitionNotes(status),
     ...describeOutdatedSettings(status),
+    ...((await revocationNotes) ?? []),
   );
   const findings = [...collectFindings(status), ...toProbeFindings(probeErrors)].map((each) => ({
     ...each,
@@ -142,6 +148,16 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   }));
   const faultTolerance = reportLiveTolerance(status);
   return { verdict: computeVerdict(status, faultTolerance), findings, notes, faultTolerance };
+}
+
+/** Reads at ONE, so that a lost quorum does not delay the diagnosis. */
+async function fetchRevocationNotes(client: UnaryClient): Promise<string[]> {
+  try {
+    const { value } = await client.get(ACCESS_KEY, { consistency: 'ONE' });
+    return describeDatedRevocations(decodeAccessIfValid(value)?.revoked ?? new Map());
+  } catch (error) {
+    return [`The revocations were not examined: ${requireKvError(error).message}`];
+  }
 }
 
 /**

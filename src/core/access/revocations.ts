@@ -26,7 +26,7 @@ export function rejects({ state, atMs }: Revocation, certificate: CertificateDat
   return (state === 'dated' ? certificate.notBeforeMs : issuedAtMsOf(certificate)) < atMs;
 }
 
-function issuedAtMsOf({ notBeforeMs, renewedAtMs = 0 }: CertificateDates): number {
+export function issuedAtMsOf({ notBeforeMs, renewedAtMs = 0 }: CertificateDates): number {
   return Math.max(notBeforeMs, renewedAtMs);
 }
 

@@ -9,9 +9,14 @@
 // | `readmitted` | The time, and the same time under a second name: `readmitted.` and a hash |
 
 import { createHash } from 'node:crypto';
+import { invalidArgument } from '../errors.js';
 import type { Revocation, RevocationsByName } from './revocations.js';
 
-/** The calendar repeats every 400 years, so adding this changes only the year's first digit. */
+/**
+ * The calendar repeats every 400 years, so adding this changes only the year's first digit. No
+ * certificate starts that late, and nodes of 0.11.0 store no such time on their own, because they
+ * refuse one that is ahead of their clock.
+ */
 const REVOKED_OFFSET_MS = Date.UTC(1970 + 4_000, 0);
 const MARKER_PATTERN = /^readmitted\.[\da-f]{32}$/;
 
@@ -23,6 +28,7 @@ function markerOf(name: string): string {
 export function toStoredTimes(revocations: RevocationsByName): Map<string, number> {
   const times = new Map<string, number>();
   for (const [name, { state, atMs }] of revocations) {
+    if (MARKER_PATTERN.test(name)) throw invalidArgument(`revoked.${name}`, 'the name is reserved');
     times.set(name, state === 'revoked' ? atMs + REVOKED_OFFSET_MS : atMs);
     if (state === 'readmitted') times.set(markerOf(name), atMs);
   }

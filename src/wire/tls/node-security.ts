@@ -128,6 +128,7 @@ export class NodeSecurity {
     return {
       tls: true,
       issuedAtMs: this.#identity.holder.notBeforeMs,
+      renewedAtMs: this.#identity.holder.renewedAtMs ?? 0,
       insecure: this.allowPlain,
       // Why the identity file could not be reloaded, or empty.
       stale: this.#loadProblem ?? '',

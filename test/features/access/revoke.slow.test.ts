@@ -3,7 +3,7 @@ import { expect, test } from 'vitest';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl, kvctlOk } from '../../support/kvctl.js';
-import { codeOf } from '../../support/set-access.js';
+import { codeOf, setAccess } from '../../support/set-access.js';
 import { askAs } from '../../support/unary-calls.js';
 
 test('revoke warns of an unknown name, but not of a removed member, even after the others have restarted', async () => {
@@ -64,4 +64,31 @@ test('a backdated certificate of a readmitted name also works through another no
     );
   expect(await statusAs({})).toBe('UNAUTHENTICATED');
   expect(await statusAs({ renewedAtMs: Date.now() })).toBe('ok');
+});
+
+test('a member cannot be revoked while the quorum needs it because another one is down', async () => {
+  await using cluster = await InProcessCluster.start(3, { tls: true });
+  const run = (words: string) =>
+    kvctl(`--identity ${cluster.fileOf('n1')} --timeout 20s ${words}`, {
+      endpoints: [cluster.node('n1').endpoint],
+    });
+  await cluster.node('n2').stop();
+  expect(await run('revoke n3 --dry-run')).toMatchObject({
+    code: 1,
+    stderr: expect.stringContaining('without n2 and n3, the cluster would have no quorum'),
+  });
+  expect((await run('revoke n2')).code).toBe(0);
+});
+
+test('role and doctor name the dated revocations, until they are permanent', async () => {
+  await using cluster = await InProcessCluster.start(1, { tls: true });
+  const run = (words: string) =>
+    kvctl(`--identity ${cluster.fileOf('n1')} --timeout 20s ${words}`, {
+      endpoints: cluster.endpoints,
+    });
+  const readNotes = async () => [(await run('role')).stderr, (await run('doctor')).stderr];
+  await setAccess(cluster, { revoked: { shop: '2020-01-01T00:00:00Z' } });
+  for (const notes of await readNotes()) expect(notes).toMatch(/: shop\. .*kvctl revoke NAME/);
+  await run('revoke shop');
+  for (const notes of await readNotes()) expect(notes).not.toContain('shop');
 });

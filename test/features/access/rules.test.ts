@@ -180,3 +180,10 @@ test('the stored form of revocations never changes', () => {
   const again = decode({ revoked: { ...stored, b: '2026-12-19T15:00:00.000Z' } });
   expect(again.revoked.get('b')?.state).toBe('dated');
 });
+
+test('a name that would be read back as the marker of a readmission is refused', () => {
+  const revoked = new Map([
+    [`readmitted.${'0'.repeat(32)}`, { state: 'revoked', atMs: 1 } as const],
+  ]);
+  expect(() => encodeAccess({ roles: new Map(), revoked })).toThrow('is reserved');
+});

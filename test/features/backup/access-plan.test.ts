@@ -3,6 +3,7 @@
 
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { listEssentialCertificates } from '../../../cli/admin/access/lockouts.js';
 import { planAccessRestore } from '../../../cli/commands/backup/access-plan.js';
 import { rejects, type Revocation } from '../../../src/core/access/revocations.js';
 
@@ -26,7 +27,7 @@ test('a restore adds what the cluster lacks, and undoes no role, revocation or l
       const { record, conflictingRoles, skippedRevocations } = planAccessRestore(
         current,
         saved,
-        issuedAtMs,
+        new Map([...issuedAtMs].map(([name, notBeforeMs]) => [name, { notBeforeMs }])),
       );
       expect(record.roles).toEqual(new Map([...saved.roles, ...current.roles]));
       for (const [name, { write }] of saved.roles)
@@ -55,7 +56,16 @@ test('a restore adds what the cluster lacks, and undoes no role, revocation or l
 test("a member's revoked name still loses the certificates from before its revocation", () => {
   const empty = { roles: new Map(), revoked: new Map() };
   const saved = { ...empty, revoked: new Map([['n1', { state: 'revoked', atMs: 2 } as const]]) };
-  const plan = planAccessRestore(empty, saved, new Map([['n1', 3]]));
+  const plan = planAccessRestore(empty, saved, new Map([['n1', { notBeforeMs: 3 }]]));
   expect(plan.record.revoked.get('n1')).toEqual({ state: 'dated', atMs: 2 });
   expect(plan.skippedRevocations).toEqual(['n1']);
+});
+
+test('a readmission is restored for a member whose renewal has kept its start', () => {
+  const empty = { roles: new Map(), revoked: new Map() };
+  const revoked = new Map([['n1', { state: 'readmitted', atMs: 2 } as const]]);
+  const report = { peers: [], identity: { tls: true, issuedAtMs: 1, renewedAtMs: 3 } };
+  const essential = listEssentialCertificates([{ id: 'n1', report } as never], {});
+  const plan = planAccessRestore(empty, { ...empty, revoked }, essential);
+  expect([plan.record.revoked, plan.skippedRevocations]).toEqual([revoked, []]);
 });
