@@ -300,7 +300,10 @@ export class NodeCoordinator implements Coordinator {
       : checkDiskSpace(context, target);
     if (diskFullError !== undefined) return diskFullError;
     const outdated = refuseOutdatedStamp(context, target, wallMs);
-    if (outdated !== undefined) return void operation.onResponse(outdated);
+    if (outdated !== undefined) {
+      operation.onResponse(outdated);
+      return undefined;
+    }
     context.counters.writes++;
     // Advance this node's clock, so that the versions it issues later are above this one.
     context.observe(version);

@@ -14,7 +14,7 @@ import {
 import type { PeerState } from '../peers/peer-state.js';
 import { routeOf } from '../peers/routes.js';
 import { readKey } from '../reads/read-operation.js';
-import type { SnapshotPageCall } from './snapshot-page.js';
+import type { SnapshotPageCall } from './snapshot-page-call.js';
 
 const LINEARIZABLE = { level: 'LINEARIZABLE', zone: '', traceparent: NO_BYTES } as const;
 

@@ -17,19 +17,18 @@ import { isChangedAfter } from '../../core/scans/snapshot-time.js';
 import { isBareVote } from '../../core/scans/snapshot-vote.js';
 import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
 import { mergePages, type MergedKey, type MergedRange } from '../../core/scans/scan-merge.js';
-import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
+import type { NodePage } from '../../io/messages/link.js';
 import type { ReplicaFailure, ReplicaPage, ScanResponse } from '../../io/messages/peer.js';
 import { refused } from '../../replica/failure.js';
-import type { CoordinatorContext } from '../context.js';
 import { requestParts, type PartBounds } from '../scans/page-parts.js';
 import { PageRace } from '../scans/page-race.js';
 import { PageRange } from '../scans/page-range.js';
 import type { PeerState } from '../peers/peer-state.js';
-import type { RouteTable } from '../peers/routes.js';
 import { getScanPlans } from '../scans/scan-plan.js';
-import { readDisputedKey } from './disputed-key.js';
 import { MAX_PAGE_BYTES } from '../../core/limits.js';
 import { TICK_MS } from '../../core/load/tuning.js';
+import { readDisputedKey } from './disputed-key.js';
+import type { SnapshotPageCall } from './snapshot-page-call.js';
 
 /**
  * The failure of a replica whose snapshot is damaged. Replicas repair only their current data, so
@@ -38,13 +37,6 @@ import { TICK_MS } from '../../core/load/tuning.js';
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot');
 
 const CONCURRENT_DISPUTES = 16;
-
-export interface SnapshotPageCall {
-  readonly context: CoordinatorContext;
-  readonly table: RouteTable;
-  readonly request: NodeSnapshot;
-  readonly deadlineMs: number;
-}
 
 /** The nodes that have failed while this page was read. Later covers leave them out. */
 type Failures = Map<PeerState, ReplicaFailure>;
