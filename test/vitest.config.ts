@@ -18,6 +18,7 @@ const SWEEPS = [
   'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses,weak-writes}.virtual',
   'features/apps/queue-law.virtual',
   'features/backup/contended-keys.virtual',
+  'features/console/fault-pairs.virtual',
   'features/regions/local-levels.virtual',
   'features/streams/{laws,purge-races}.virtual',
   'features/updates/laws.virtual',

@@ -1,89 +1,18 @@
-// Injects every pair of faults into real nodes with the console's buttons, and compares the page's
-// headline and table with what requests do. Nodes take seconds to notice a fault, so the two only
-// have to come to agree. `features/console/fault-pairs.virtual.test.ts` checks the settled state.
+// Each kind of fault once. `long/console-fault-pairs.test.ts` has all pairs.
 
-import type { Browser } from 'playwright-core';
-import { afterAll, beforeAll, expect, test } from 'vitest';
-import { isLocal } from '../../../src/core/quorums/consistency.js';
-import {
-  listFaultPairs,
-  nameFaults,
-  NODES,
-  observeRequests,
-  readClaims,
-  type Attempt,
-} from '../../features/console/fault-pairs.js';
-import {
-  cleanUp,
-  endpointOf,
-  folder,
-  layout,
-  succeed,
-  withClient,
-} from '../integration/cluster-script.js';
-import { launchBrowser, openPage, runConsole, type OpenPage } from './browser.js';
-import { inject, recover } from './fault-buttons.js';
+import { testFaultPairs } from './fault-pair-suite.js';
 
-let browser: Browser;
-let served: Awaited<ReturnType<typeof runConsole>>;
-let tab: OpenPage;
-
-beforeAll(async () => {
-  await succeed('up', '--base-port', `${layout.basePort}`);
-  served = await runConsole('dist/cluster/main.js', 'ui', '--state-dir', folder);
-  browser = await launchBrowser();
-  tab = await openPage(browser, served.address);
-});
-
-afterAll(async () => {
-  await Promise.allSettled([browser?.close(), served?.[Symbol.asyncDispose]()]);
-  await cleanUp();
-});
-
-const attempt: Attempt = (operation, consistency, via) =>
-  withClient<unknown>(endpointOf(via), (client) => {
-    const key = Buffer.from(crypto.randomUUID());
-    const options = { consistency, ...(isLocal(consistency) && { zone: via.replace('n', 'z') }) };
-    return operation === 'get' ? client.get(key, options) : client.put(key, key, options);
-  }).then(
-    () => true,
-    () => false,
-  );
-
-async function readPage() {
-  const { page } = tab;
-  const verdict = await page.getByRole('heading', { level: 1 }).innerText();
-  const lines = await page.getByLabel('Fault tolerance').locator('tbody tr').allInnerTexts();
-  const rows = lines.map((line) => {
-    const [level = '', zones = '', now = '', except = ''] = line.split('\t');
-    const exceptThrough = except.replace('–', '');
-    return { level, zones, now, exceptThrough, afterNodeLoss: '', afterZoneLoss: '' };
-  });
-  return readClaims(verdict, rows);
-}
-
-const PAIRS = listFaultPairs(/* isOrdered */ false);
-
-test.each(PAIRS.map((faults) => ({ name: nameFaults(faults), faults })))(
-  'after $name, requests do what the page says',
-  async ({ faults }) => {
-    const { page } = tab;
-    const running = NODES.filter(
-      (id) => !faults.some(({ kind, node }) => node === id && ['kill', 'pause'].includes(kind)),
-    );
-    try {
-      for (const fault of faults) await inject(page, fault);
-      await page.getByLabel('Findings').waitFor();
-      await expect
-        .poll(async () => {
-          const seen = await observeRequests(running, attempt);
-          expect(await readPage()).toEqual(seen);
-          return true;
-        })
-        .toBe(true);
-    } finally {
-      await recover(page, faults);
-    }
-    expect(tab.problems).toEqual([]);
-  },
-);
+testFaultPairs([
+  [
+    { kind: 'skew', node: 'n1', ms: 2_000 },
+    { kind: 'kill', node: 'n3' },
+  ],
+  [
+    { kind: 'cut', node: 'n1' },
+    { kind: 'pause', node: 'n3' },
+  ],
+  [
+    { kind: 'skew', node: 'n1', ms: -2_000 },
+    { kind: 'delay', node: 'n3', ms: 1_000 },
+  ],
+]);
