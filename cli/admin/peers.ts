@@ -4,13 +4,14 @@
 
 import { majority } from '../../src/core/quorums/consistency.js';
 import { maxRoundsBetweenPings } from '../../src/core/maintenance-timing.js';
-import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
+import type { NodeStatusReport, PeerStatusReport } from '../../src/wire/messages/reports.js';
 
 /** Members send a round of gossip pings every second. */
 const PING_ROUND_MS = 1_000;
 /** How late a ping may be. Two round trips are allowed on top of this, for a lost packet. */
 const PING_SLACK_MS = 400;
 
+type PeersById = ReadonlyMap<string, PeerStatusReport>;
 type WithReport = { readonly report: NodeStatusReport };
 type WithOptionalReport = { readonly report: NodeStatusReport | undefined };
 
@@ -26,23 +27,22 @@ export function msSinceLastPing({ report }: WithReport, peerId: string): number 
  * Caches the result of `listReachablePeers` per report, because `reaches` is called for every pair
  * of up to 100 nodes.
  */
-const reachableCache = new WeakMap<object, ReadonlySet<string>>();
+const reachableCache = new WeakMap<object, PeersById>();
 
 /**
- * Returns the ids of the node's connected peers. A peer whose messages are dropped by fault
- * injection is excluded at once, although the node takes seconds to notice the broken link.
+ * Returns the node's connected peers. A peer whose messages are dropped by fault injection is
+ * excluded at once, although the node takes seconds to notice the broken link.
  */
-export function listReachablePeers({ report }: WithOptionalReport): ReadonlySet<string> {
-  if (report === undefined) return new Set();
+export function listReachablePeers({ report }: WithOptionalReport): PeersById {
+  if (report === undefined) return new Map();
   const cached = reachableCache.get(report);
   if (cached) return cached;
-  const ids = new Set(
-    report.peers.flatMap(({ nodeId, state }) => (state === 'connected' ? nodeId : [])),
-  );
+  const connected = report.peers.filter(({ state }) => state === 'connected');
+  const peers = new Map(connected.map((peer) => [peer.nodeId, peer]));
   const { dropTo, dropFrom } = report.conditions.injected;
-  for (const id of [...dropTo, ...dropFrom]) ids.delete(id);
-  reachableCache.set(report, ids);
-  return ids;
+  for (const id of [...dropTo, ...dropFrom]) peers.delete(id);
+  reachableCache.set(report, peers);
+  return peers;
 }
 
 export function reaches(node: WithOptionalReport, peerId: string): boolean {
@@ -51,14 +51,12 @@ export function reaches(node: WithOptionalReport, peerId: string): boolean {
 
 /** Whether the node is connected to the peer, and was recently pinged by the peer. */
 export function isInContactWith(node: WithReport, peerId: string): boolean {
-  const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
+  const link = listReachablePeers(node).get(peerId);
+  if (link === undefined) return false;
   const agoMs = msSinceLastPing(node, peerId) ?? 0;
   // In a large cluster, each round pings only some of the members.
   const maxPingIntervalMs = maxRoundsBetweenPings(node.report.peers.length) * PING_ROUND_MS;
-  return (
-    listReachablePeers(node).has(peerId) &&
-    agoMs < maxPingIntervalMs + PING_SLACK_MS + 2 * roundTripMs
-  );
+  return agoMs < maxPingIntervalMs + PING_SLACK_MS + 2 * link.roundTripMs;
 }
 
 /** Whether the node has live connections to a majority of the members, itself included. */

@@ -39,14 +39,18 @@ export function computeAvailableFraction(
     ({ id }, index) => isCounted[index] && !unavailable.includes(id),
   );
   // `preference` has one list for each partition: its replicas, as indexes into `members`.
-  const servedPartitions = preference.filter((replicas) => {
-    const needed = neededReplicas(
-      request.level,
-      replicas.filter((index) => isCounted[index]).length,
-    );
-    return replicas.filter((index) => isCountedAndAvailable[index]).length >= needed;
-  });
-  return servedPartitions.length / PARTITIONS;
+  // A report on 99 nodes can run this 10,000 times, so the loop allocates nothing.
+  let served = 0;
+  for (const replicas of preference) {
+    let counted = 0;
+    let available = 0;
+    for (const index of replicas) {
+      if (isCounted[index]) counted++;
+      if (isCountedAndAvailable[index]) available++;
+    }
+    if (available >= neededReplicas(request.level, counted)) served++;
+  }
+  return served / PARTITIONS;
 }
 
 /**
