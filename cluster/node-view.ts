@@ -9,6 +9,7 @@ import { IdentitySource } from '../src/wire/tls/identity-source.js';
 import { endpointsOf, identityFile, listNodeSpecs, type LocalNodeSpec } from './state/layout.js';
 import { conditionOf, inspectSpawnedProcess } from './state/own-process.js';
 import { nodeRecordOf, type ClusterState } from './state/state.js';
+import { timeStatusCall, withClockOffsets } from '../cli/admin/clocks.js';
 import { withNode } from '../cli/admin/node-reports.js';
 
 /** The current state of a node: its process, and its own report. */
@@ -21,6 +22,8 @@ export interface NodeView {
   readonly isHealthy: boolean;
   /** Undefined if the node does not respond. */
   readonly report: NodeStatusReport | undefined;
+  /** The node's clock minus the median of all clocks. Undefined if that is unknown. */
+  readonly clockOffsetMs?: number | undefined;
 }
 
 const REQUEST_TIMEOUT_MS = 1_000;
@@ -41,11 +44,11 @@ export function hasLiveProcess(state: ClusterState, nodeId: string): boolean {
  * Queries the running nodes concurrently. The others are not contacted, because their ports may now
  * belong to other processes.
  */
-export function inspectNodes(
+export async function inspectNodes(
   state: ClusterState,
   specs = listNodeSpecs(state),
 ): Promise<NodeView[]> {
-  return Promise.all(
+  const views = await Promise.all(
     specs.map(async (spec): Promise<NodeView> => {
       const process = readProcessState(state, spec.id);
       const hasPid = process === 'running' || process === 'paused';
@@ -54,18 +57,19 @@ export function inspectNodes(
       return process === 'running' ? { ...view, ...(await queryNode(spec)) } : view;
     }),
   );
+  return withClockOffsets(views.map((view) => ({ ...view, id: view.spec.id })));
 }
 
-async function queryNode(spec: LocalNodeSpec): Promise<Pick<NodeView, 'isHealthy' | 'report'>> {
+async function queryNode(spec: LocalNodeSpec) {
   return withClient(spec, async (client) => {
-    const [health, report] = await Promise.all([
+    const [health, timed] = await Promise.all([
       // The standard gRPC health check, for the key-value service.
       client.health('quorate.v1.Kv').catch(() => 'UNKNOWN' as const),
-      client.status().catch(() => undefined),
+      timeStatusCall(() => client.status()).catch(() => undefined),
     ]);
     // A node of another cluster may respond at the address of one that has just exited.
-    if (report?.nodeId !== spec.id) return { isHealthy: false, report: undefined };
-    return { isHealthy: health === 'SERVING', report };
+    if (timed?.report.nodeId !== spec.id) return { isHealthy: false, report: undefined };
+    return { isHealthy: health === 'SERVING', ...timed };
   });
 }
 

@@ -2,8 +2,12 @@
 // as JSON.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { formatConnectedPeers, reportColumn } from '../cli/admin/node-reports.js';
-import { formatBytes, formatCount, formatDuration, formatMs } from '../cli/output/format.js';
+import {
+  CLOCK_OFFSET_COLUMN,
+  formatConnectedPeers,
+  reportColumn,
+} from '../cli/admin/node-reports.js';
+import { formatBytes, formatCount, formatDuration } from '../cli/output/format.js';
 import {
   numberColumn,
   printRows,
@@ -25,7 +29,7 @@ const COLUMNS: readonly Column<NodeView>[] = [
   { title: 'ENDPOINT', cell: ({ spec }) => spec.endpoint },
   reportColumn('UPTIME', ({ uptimeMs }) => uptimeMs, formatDuration),
   reportColumn('PEERS', ({ peers }) => peers, formatConnectedPeers),
-  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  CLOCK_OFFSET_COLUMN,
   reportColumn('KEYS', ({ contents }) => contents?.keys, formatCount),
   reportColumn('WRITES', ({ writes }) => writes, formatCount),
   reportColumn('READS', ({ reads }) => reads, formatCount),
@@ -58,7 +62,7 @@ function stateOf({ process, report }: NodeView): string {
 }
 
 function toJson(view: NodeView): unknown {
-  const { spec, process, pid, isHealthy, report } = view;
+  const { spec, process, pid, isHealthy, report, clockOffsetMs } = view;
   return {
     node: spec.id,
     endpoint: spec.endpoint,
@@ -71,6 +75,7 @@ function toJson(view: NodeView): unknown {
     uptimeMs: report?.uptimeMs ?? null,
     peers: report?.peers ?? [],
     offsetMs: report?.offsetMs ?? null,
+    clockOffsetMs: clockOffsetMs ?? null,
     commitCounter: report?.commitCounter ?? null,
     writes: report?.writes ?? null,
     reads: report?.reads ?? null,

@@ -235,8 +235,9 @@ export function reportColumn<T>(
   return formatNumber ? numberColumn(title, cell) : { title, cell };
 }
 
-export const CLOCK_OFFSET_COLUMN = numberColumn<NodeReport>('OFFSET', ({ clockOffsetMs }) =>
-  clockOffsetMs === undefined ? '-' : formatMs(clockOffsetMs),
+export const CLOCK_OFFSET_COLUMN = numberColumn<Pick<NodeReport, 'clockOffsetMs'>>(
+  'OFFSET',
+  ({ clockOffsetMs }) => (clockOffsetMs === undefined ? '-' : formatMs(clockOffsetMs)),
 );
 
 export function formatConnectedPeers(peers: NodeStatusReport['peers']): string {

@@ -9,7 +9,7 @@ import {
 } from '../admin/cluster-status.js';
 import { MemberSearch, toFailedResponse, type StatusResponse } from '../admin/member-search.js';
 import { fetchWelcome, withNode } from '../admin/node-reports.js';
-import type { Settings } from '../options/settings.js';
+import { STATUS_TIMEOUT_MS, type Settings } from '../options/settings.js';
 import { POLL_INTERVAL_MS, type Partition, type Sample } from './api.js';
 import { computeSample } from './cluster-overview.js';
 import { comparePartitions } from './partition-map.js';
@@ -154,7 +154,7 @@ export class ClusterPoller {
 
   /**
    * Queries a node, or joins the call in flight. If the node is slow, its last response stands in.
-   * A status does so only until the call is overdue, or a hung node would be shown as serving.
+   * A status does so briefly, whatever --timeout says, or a hung node would be shown as serving.
    */
   #queryNode(endpoint: string): Promise<NodeResponse> {
     const { call, sentAtMs } = this.#callsInFlight.get(endpoint) ?? {
@@ -168,7 +168,7 @@ export class ClusterPoller {
     };
     this.#callsInFlight.set(endpoint, { call, sentAtMs });
     const last = this.#lastResponses.get(endpoint);
-    const isOverdue = performance.now() - sentAtMs > this.settings.statusTimeoutMs;
+    const isOverdue = performance.now() - sentAtMs > STATUS_TIMEOUT_MS;
     if (last === undefined || (last.report && isOverdue)) return call;
     return Promise.race([call, sleep(SLOW_NODE_WAIT_MS, last)]);
   }

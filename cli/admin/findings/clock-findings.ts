@@ -2,20 +2,18 @@
 
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { formatDuration, joinNames } from '../../output/format.js';
-import { refusesTimestamps } from '../clocks.js';
+import { MAX_CLOCK_OFFSET_MS, refusesTimestamps } from '../clocks.js';
 import { listResponding, type ClusterStatus, type RespondingMember } from '../cluster-status.js';
 import { isLinked } from '../tolerance/availability.js';
 import type { Finding } from '../verdict.js';
-
-/** A larger clock offset is reported. */
-const MAX_CLOCK_OFFSET_MS = 100;
 
 export function* checkClock(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
   const { id, report } = node;
   const isQuarantined = report.state === 'quarantined';
   // A node is quarantined for its own measurement, which covers only the peers that it hears.
   const offsetMs = isQuarantined ? report.offsetMs : (node.clockOffsetMs ?? report.offsetMs);
-  if (!isQuarantined && Math.abs(offsetMs) <= MAX_CLOCK_OFFSET_MS) return;
+  const toleratedMs = Math.min(MAX_CLOCK_OFFSET_MS, status.cluster.maxDriftMs);
+  if (!isQuarantined && Math.abs(offsetMs) <= toleratedMs) return;
   const nodes = listResponding(status);
   const refuses = (replica: RespondingMember, coordinator: RespondingMember): boolean =>
     coordinator.report.state === 'serving' &&

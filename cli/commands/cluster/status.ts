@@ -229,11 +229,11 @@ function checkMajorityConnected(status: ClusterStatus): CommandFailure | undefin
 }
 
 /** Converts a node to its JSON output: its own report, plus what kvctl measured. */
-function toNodeJson({ id, address, zone, report, roundTripMs, reason }: NodeReport) {
+function toNodeJson({ id, address, zone, report, roundTripMs, clockOffsetMs, reason }: NodeReport) {
   if (report === undefined) return { id, address, zone, reachable: false, reason };
   // The node id is already present as `id`, and the hybrid logical clock is left out.
   const { nodeId: _, hlc: __, ...status } = report;
-  return { id, address, zone, reachable: true, roundTripMs, ...status };
+  return { id, address, zone, reachable: true, roundTripMs, clockOffsetMs, ...status };
 }
 
 function formatState({ report }: NodeReport): string {

@@ -32,7 +32,8 @@ export function clockCommand(): KvCommand {
     .details(
       `
 OFFSET     the node's wall clock minus the median of the responding nodes' clocks. A negative
-           offset means that its clock is behind. In a tie, the clock of this machine decides.
+           offset means that its clock is behind. In a tie, the clock of this machine decides,
+           if it agrees with some node.
 HLC AHEAD  how far the node's hybrid logical clock is ahead of its wall clock
 REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
     )

@@ -1,10 +1,12 @@
 // The verdict and the findings, in states that real nodes reach only by chance or only briefly.
 
-import { beforeAll, expect, test } from 'vitest';
+import { beforeAll, expect, test, vi } from 'vitest';
 import { withClockOffsets } from '../../../cli/admin/clocks.js';
 import { collectFindings } from '../../../cli/admin/findings/findings.js';
 import { computeVerdict } from '../../../cli/admin/verdict.js';
-import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
+import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
+import type { Settings } from '../../../cli/options/settings.js';
+import { ClusterPoller } from '../../../cli/ui/cluster-poller.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import {
   buildStatus,
@@ -12,6 +14,7 @@ import {
   sampleRealStatus,
   withConditions,
   withNodesDown,
+  type Edit,
 } from '../fault-tolerance/statuses.js';
 
 beforeAll(sampleRealStatus);
@@ -23,6 +26,10 @@ function withClocks(status: ClusterStatus, aheadMs: number[], roundTripMs = 1): 
   const nodes = status.nodes.map((node, at) => ({ ...node, roundTripMs, aheadMs: aheadMs[at] }));
   return { ...status, nodes: withClockOffsets(nodes) };
 }
+
+const seesPeerAt =
+  (offsetMs: number): Edit =>
+  ({ peers }) => ({ peers: peers.map((peer) => ({ ...peer, offsetMs, roundTripMs: 0 })) });
 
 const listFindings = (status: ClusterStatus, ...troubles: string[]) =>
   collectFindings(status)
@@ -52,6 +59,59 @@ test('neither a wrong clock of kvctl nor its distance makes a node look skewed',
     [],
   );
   expect(listFindings(withClocks(status, [900, -900, 0, 0], 2_000), 'clock-off')).toEqual([]);
+});
+
+test('a clock of kvctl that agrees with no node decides no tie', () => {
+  const hourMs = 3_600_000;
+  const listClockFindings = (spreadMs: number) =>
+    listFindings(withClocks(buildStatus('ab', 2), [hourMs, hourMs + spreadMs]), 'clock-off');
+  expect(listClockFindings(150)).toEqual([]);
+  expect(listClockFindings(600)).toEqual([
+    expect.stringMatching(/^The clock of n1 is 29\d ms behind/),
+    expect.stringMatching(/^The clock of n2 is 29\d ms ahead/),
+  ]);
+});
+
+test('a skew that the nodes have measured is named, however slowly they answer kvctl', () => {
+  const status = buildStatus('ab', 2, { n1: seesPeerAt(-2_000), n2: seesPeerAt(2_000) });
+  expect(listFindings(withClocks(status, [2_000, 0], 4_000), 'clock-off')).toEqual([
+    expect.stringMatching(/^The clock of n1 is 2 s ahead/),
+  ]);
+});
+
+test('a small skew is a failure if the cluster tolerates even less', () => {
+  const { cluster, nodes } = withClocks(buildStatus('ab', 2), [80, 0]);
+  const status = { cluster: { ...cluster, maxDriftMs: 20 }, nodes };
+  expect(computeVerdict(status)).toContain('Writes through n1 fail.');
+  expect(collectFindings(status).filter(({ fails }) => fails)).toMatchObject([
+    { trouble: 'clock-off', node: 'n1' },
+  ]);
+});
+
+test('a long --timeout does not keep the old status of a hung node on the page', async () => {
+  const { cluster, nodes } = buildStatus('a', 1);
+  const report = { ...(nodes[0] as RespondingMember).report, nodeId: 'n1' };
+  let answer = Promise.resolve(report);
+  const client = { describe: async () => cluster, status: () => answer, slow: async () => {} };
+  const poller = new ClusterPoller({
+    endpoints: ['h:1'],
+    timeoutMs: 60_000,
+    statusTimeoutMs: 60_000,
+    getPooledClient: () => client,
+  } as unknown as Settings);
+  using now = vi.spyOn(performance, 'now');
+  const pollAt = async (atMs: number) => {
+    now.mockReturnValue(atMs);
+    return (await poller.poll()).nodes[0]?.report?.state;
+  };
+  expect(await pollAt(0)).toBe('serving');
+  let resume!: (late: typeof report) => void;
+  answer = new Promise((resolve) => (resume = resolve));
+  expect(await pollAt(1_000)).toBe('serving');
+  const polled = pollAt(4_000);
+  // The node answers later than a poll waits before it uses an old status.
+  setTimeout(() => resume({ ...report, state: 'waiting' }), 300);
+  expect(await polled).toBe('waiting');
 });
 
 test('a replica accepts a timestamp that an injected delay has aged', () => {

@@ -7,7 +7,14 @@ import { connect, type Kv } from '../../../src/index.js';
 import type { NodeFault } from '../../features/console/fault-pairs.js';
 import { kvctl, KVCTL } from '../../support/kvctl.js';
 import { PATIENT } from '../../support/patient.js';
-import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/cluster-script.js';
+import {
+  cleanUp,
+  endpointOf,
+  folder,
+  layout,
+  script,
+  succeed,
+} from '../integration/cluster-script.js';
 import { launchBrowser, openPage, press, runConsole, shows, type OpenPage } from './browser.js';
 import { inject, recover } from './fault-buttons.js';
 
@@ -74,6 +81,9 @@ test('with one node cut off, the page and kvctl name a skewed clock, and the wri
   expect(doctor).toContain(verdict);
   expect(await run('cluster status')).toMatch(/LINEARIZABLE +any +100 % +n1 and n3 +0 %/);
   expect(await run('clock')).toMatch(/^n1\s+\S+\s+[12]\d{3}\.\d ms/m);
+  expect((await script('status')).stdout).toMatch(/^n1 .* [12]\d{3}\.\d ms/m);
+  const [n1] = JSON.parse(await run('cluster status -o json')) as { clockOffsetMs: number }[];
+  expect(n1?.clockOffsetMs).toBeGreaterThan(1_000);
   // Through "any", the console chooses the node through which writes work.
   await tab.go('keys?new=1&prefix=skewed');
   await press(page, 'Save at QUORUM');
