@@ -160,7 +160,10 @@ export class Node {
       ...sharedDeps,
       initializesItself: settings.initializesItself ?? false,
       isReachable: (id) => this.#introducedPeer(id)?.reachable === true,
-      syncWithSeeds: () => Promise.all((settings.seeds ?? []).map(this.#syncWithSeed)),
+      syncWithSeeds: async () => {
+        const unsynced = await Promise.all((settings.seeds ?? []).map(this.#syncWithSeed));
+        return unsynced.filter((id) => id !== undefined);
+      },
       onInitializing: () => this.#bootstrap.changed(),
     });
     this.#bootstrap = this.#createBootstrap();
@@ -257,16 +260,20 @@ export class Node {
   /** Returns the connection to another member, or undefined if the id is not that of one. */
   readonly #introducedPeer = (id: string) => this.connections.introduced.get(id);
 
-  /** Adopts the member list of a seed that is not in this node's list, if its list is newer. */
-  readonly #syncWithSeed = async (address: string): Promise<void> => {
+  /**
+   * Adopts the member list of a seed that is not in this node's list, if its list is newer. Returns
+   * the seed's id if it is running, but has not sent its list.
+   */
+  readonly #syncWithSeed = async (address: string): Promise<string | undefined> => {
     const { askSeed, clock } = this.ports;
-    if (this.settings.members.some((member) => member.address === address)) return;
+    if (this.settings.members.some((member) => member.address === address)) return undefined;
     const seed = await askSeed(address, clock.monotonicMs() + SEED_TIMEOUT_MS, () => '');
-    if (isReplicaFailure(seed) || this.replica.memberList.layout.has(seed.nodeId)) return;
+    if (isReplicaFailure(seed) || this.replica.memberList.layout.has(seed.nodeId)) return undefined;
     const sync = (peer: Peer) => this.reconfiguration.exchange.sync(peer);
-    await this.connections
+    const response = await this.connections
       .withNonMember({ id: seed.nodeId, address, zone: '' }, sync)
       .catch(messageOrRethrow);
+    return typeof response === 'string' || isReplicaFailure(response) ? seed.nodeId : undefined;
   };
 
   /** The background components, in start order. */

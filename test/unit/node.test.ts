@@ -2,7 +2,11 @@ import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
 import { createMemoryStoreOpener } from '../../src/io/memory-store.js';
 import type { Peer, PeerEvents, PingResponse, ReplicaFailure } from '../../src/io/messages/peer.js';
-import { DONE, type IntroductionResponse } from '../../src/io/messages/peer-rpcs.js';
+import {
+  DONE,
+  type IntroductionResponse,
+  type SeedResponse,
+} from '../../src/io/messages/peer-rpcs.js';
 import { createNode } from '../../src/node/create-node.js';
 import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime } from '../support/virtual-time.js';
@@ -28,9 +32,10 @@ const unused = (): never => {
 
 /**
  * Creates n1, whose clock is off by `skewMs`, with two fake peers. Once `connect` is called, they
- * answer pings at once, and RPCs through `callRpc`.
+ * answer pings at once, and RPCs through `callRpc`. With `seed`, the response of its one seed, n1
+ * waits for `kvctl cluster init`.
  */
-async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
+async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0, seed?: SeedResponse) {
   const time = createVirtualTime();
   const connectListeners: (() => void)[] = [];
   let connected = false;
@@ -68,7 +73,8 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
       maxDriftMs: 500,
       maxValueBytes: 1_000,
       timing: DEFAULT_TIMING,
-      initializesItself: true,
+      initializesItself: seed === undefined,
+      seeds: seed ? [`${seed.nodeId}:1`] : [],
     },
     {
       clock: time.clockWithSkew(skewMs),
@@ -83,7 +89,7 @@ async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
       onList: () => {},
       onMoved: () => {},
       askSeed: () =>
-        Promise.resolve({ kind: 'unreachable', code: 'UNAVAILABLE', message: 'no seed' }),
+        Promise.resolve(seed ?? { kind: 'unreachable', code: 'UNAVAILABLE', message: 'no seed' }),
     },
   );
   const connect = (): void => {
@@ -129,6 +135,31 @@ test('a node stops without waiting for others that do not answer', async () => {
   await stopped;
   // No timer is left.
   expect(time.waiting).toBe(0);
+});
+
+test('init creates no cluster while a running seed has not sent its member list', async () => {
+  const answers: Partial<Record<string, object>> = {
+    introduce: { ...introduced, state: 'waiting' },
+    'record-incarnation': DONE,
+  };
+  const { time, node, connect } = await nodeAmong(
+    async (kind) => (answers[kind] ?? NOT_READY) as never,
+    /* skewMs */ 0,
+    { kind: 'reply', nodeId: 'n4', incarnation: new Uint8Array(8), members: [] },
+  );
+  connect();
+  await time.advance(1_000);
+  const result = node.init.initialize(Infinity).catch((error: unknown) => error);
+  await time.advance(10_000);
+  expect(await result).toMatchObject({
+    code: 'UNAVAILABLE',
+    outcome: 'none',
+    message: expect.stringContaining('the seed n4 is running'),
+  });
+  expect(node.init.isAwaited).toBe(true);
+  const stopped = node.stop(0);
+  await time.advance(1_000);
+  await stopped;
 });
 
 test('a member that has missed one announcement of the cluster identity is soon reachable again', () =>

@@ -29,8 +29,11 @@ export interface ClusterInitOptions extends PickDeps<
   readonly initializesItself: boolean;
   /** Whether the member has responded to an introduction on its current connection. */
   readonly isReachable: (nodeId: string) => boolean;
-  /** Adopts the member list of any seed that has a newer one. Never rejects. */
-  readonly syncWithSeeds: () => Promise<unknown>;
+  /**
+   * Adopts the member list of any seed that has a newer one. Resolves with the seeds that are
+   * running, but have not sent their list. Never rejects.
+   */
+  readonly syncWithSeeds: () => Promise<readonly string[]>;
   /** Called when `mayJoin` has become true. */
   readonly onInitializing: () => void;
 }
@@ -90,12 +93,12 @@ export class ClusterInit extends Loop<ClusterInitOptions> {
 
   /**
    * Creates the cluster, and resolves when this node serves. Rejects with REFUSED if the cluster
-   * exists, and with UNAVAILABLE if a member that could know of it has not responded.
+   * exists, and with UNAVAILABLE if a member or running seed that could know of it is silent.
    */
   async initialize(deadlineMs: number): Promise<void> {
     const { replica, clock, timers, log, syncWithSeeds, onInitializing } = this.options;
-    if (this.isAwaited) await syncWithSeeds();
-    this.#checkAllEmpty();
+    const unsyncedSeeds = this.isAwaited ? await syncWithSeeds() : [];
+    this.#checkAllEmpty(unsyncedSeeds);
     log.info(
       { event: 'cluster.initializing' },
       'creating a new cluster at the request of an admin',
@@ -116,11 +119,17 @@ export class ClusterInit extends Loop<ClusterInitOptions> {
     });
   }
 
-  #checkAllEmpty(): void {
+  #checkAllEmpty([unsyncedSeed]: readonly string[]): void {
     const { replica, isReachable } = this.options;
     const sign = this.#findSignOfCluster();
     if (sign !== undefined) throw createClusterExistsError(sign);
     const { nodeId, memberList } = replica;
+    if (unsyncedSeed !== undefined) {
+      const message = `the seed ${unsyncedSeed} is running, but has not sent its member list to ${nodeId}`;
+      throw new KvError('UNAVAILABLE', message, {
+        advice: `Nothing was changed, because the cluster may exist. See the logs of ${nodeId} and ${unsyncedSeed}, and run the command again.`,
+      });
+    }
     const missing = idsOf(memberList.layout.list.members).filter(
       (id) => id !== nodeId && !isReachable(id),
     );

@@ -90,6 +90,14 @@ test('only an admin creates a cluster, and nodes that lose their volumes create 
   await eventually('the data is back', async () => (await read()) === 'paid');
 });
 
+test('a seed that only waits to join does not hold up init', async () => {
+  await createIdentities(1);
+  await kvctlOk(`cert add n2 --role node --address ${endpoints[1]} --in prod`, { cwd: folder });
+  await untilState([start(1, 'volume', '--seeds', endpoints[1] as string)], 'waiting');
+  await untilState([start(2, 'volume')], 'waiting');
+  expect(await asAdmin('cluster init')).toMatchObject({ code: 0 });
+});
+
 test('an emptied first node finds its grown cluster through a seed that starts later', async () => {
   await createIdentities(1);
   await untilReady([start(1, 'volume')]);
