@@ -392,7 +392,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       servingState.state === 'refilling'
         ? `${servingState.cause}; ${this.#describeBlockedRebuild(missing)}`
         : `it needs ${names} to determine whether its empty data folder is new or has lost data. ` +
-            `If the cluster is new, start ${names}, or check their addresses; on Kubernetes, see "Fix a stuck rollout" in the production guide. ` +
+            `Start ${names}, or check their addresses. ` +
             'If this node has had data, first check that its volume is mounted, and restart it. ' +
             `Only if it has never had data and ${names} will never start, restart it once with --trust-folder ${trustTokens.issue()}`,
     );

@@ -14,7 +14,8 @@ const REMOUNT_ADVICE =
  * Explains why no member can supply the data, and what an operator can do.
  *
  * - `missing`: The members that the rebuild needs, but cannot copy from.
- * - `lostData`: Those of them that have also lost data. The rest are unreachable.
+ * - `lostData`: Those of them that have also lost data. The rest are unreachable, or wait on
+ *   empty folders that no member remembers.
  * - `isLossRecorded`: Whether other members have recorded this node's data loss. Its previous
  *   folder then counts as outdated, so restoring that folder may not be enough without
  *   `--trust-folder`.
@@ -34,7 +35,7 @@ export function describeBlockedRebuild(
   const needs = `to be rebuilt it needs ${describeMissing(missing, lostData)}`;
   if (unreachable.length > 0) {
     const mountAdvice = `If the folder of ${[nodeId, ...lostData].sort().join(' or ')} still exists, such as on a volume that was not mounted, restart that node with it first`;
-    return `${needs}. ${mountAdvice}. If ${unreachable.join(', ')} will never come back, ${trustAdvice}: data held only by the missing or empty nodes is then lost`;
+    return `${needs}. ${mountAdvice}. If the data of ${unreachable.join(', ')} will never come back, ${trustAdvice}: data held only by the missing or empty nodes is then lost`;
   }
   const remount = `${needs}. ${REMOUNT_ADVICE}`;
   const lost = 'If not, data held only by them is lost';

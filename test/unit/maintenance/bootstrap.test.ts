@@ -56,7 +56,7 @@ describe('the first start', () => {
     await cluster.start('n2');
     await cluster.advance(MINUTE);
     expect(cluster.servingState('n1')).toMatch(
-      /^waiting: it needs n3 to .*\. If the cluster is new, start n3, .*stuck rollout.*\. If this node has had data, first .*volume is mounted.*never had data.*--trust-folder TOKEN/,
+      /^waiting: it needs n3 to .*\. Start n3, or check their addresses\. If this node has had data, first .*volume is mounted.*never had data.*--trust-folder TOKEN/,
     );
     expect(await cluster.put('n1', 'k', 'v')).toBe('NO_QUORUM');
     await cluster.start('n3');
@@ -157,7 +157,7 @@ describe('a node that comes back', () => {
       await cluster.start('n3');
       await cluster.advance(5 * SECOND);
       expect(cluster.servingState('n3')).toMatch(
-        /^refilling: .*to be rebuilt it needs n2\. .*not mounted.*If n2 will never come back, restart n3 once/,
+        /^refilling: .*to be rebuilt it needs n2\. .*not mounted.*If the data of n2 will never come back, restart n3 once/,
       );
       // One source is not enough: it may lack what n3 had acknowledged together with n2.
       expect(await cluster.get('n1', 'k')).toBe('NO_QUORUM');

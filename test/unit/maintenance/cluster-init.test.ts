@@ -73,6 +73,23 @@ test.each(LAYOUTS)(
   },
 );
 
+test('volumes that return one at a time, beside nodes that still wait, lose nothing', async () => {
+  const cluster = await startWithData(3);
+  for (const id of cluster.ids) await cluster.stop(id);
+  const volumes = new Map(cluster.ids.map((id) => [id, cluster.diskOf(id).backup()]));
+  for (const id of cluster.ids) cluster.diskOf(id).restore();
+  for (const id of cluster.ids) await cluster.start(id);
+  for (const [id, volume] of volumes) {
+    await cluster.advance(SETTLE_MS);
+    await cluster.stop(id);
+    cluster.diskOf(id).restore(volume);
+    await cluster.start(id);
+  }
+  await cluster.untilServing(cluster.ids, 5 * SECOND);
+  await cluster.advance(SECOND);
+  expect(await cluster.get('n1', 'k')).toBe('v');
+});
+
 test.each([
   [3, 1],
   [3, 3],
@@ -121,6 +138,24 @@ test('the others join a node that restarts right after it was initialized', asyn
   await cluster.untilServing(cluster.ids, 5 * SECOND);
   await cluster.advance(SECOND);
   expect(await cluster.put('n2', 'k', 'v')).toBe('stored');
+});
+
+test('if the initialized node loses its disk before the others join, its advice ends the wait', async () => {
+  const cluster = await startEmpty(3);
+  cluster
+    .node('n1')
+    .init.initialize(cluster.deadlineMs)
+    .catch(() => {});
+  await cluster.until(() => cluster.serves('n1'), SECOND);
+  await cluster.stop('n1');
+  cluster.diskOf('n1').restore();
+  await cluster.start('n1');
+  await cluster.advance(SETTLE_MS);
+  // n2 and n3 are running, so the advice must not be conditional on their staying down.
+  expect(cluster.servingState('n1')).toMatch(/If the data of n2, n3 will never .* --trust-folder/);
+  await cluster.stop('n1');
+  await cluster.start('n1', /* trustFolder */ true);
+  await cluster.untilServing(cluster.ids, 5 * SECOND);
 });
 
 test('two calls at once create one cluster', async () => {
