@@ -53,7 +53,8 @@ export class HostedNode {
   /** Waits until the node is ready. If its cluster is new, initializes it, as an operator would. */
   async ready(withinMs?: number): Promise<void> {
     try {
-      await this.program?.says('node.listening', withinMs);
+      // `node.listening` is too early: the metrics port logs it before the node has a status.
+      await this.program?.says('node.started', withinMs);
       await this.#initializeIfAwaited(withinMs);
       await this.host.untilHttpOk(READY_URL, withinMs);
     } catch (cause) {

@@ -18,6 +18,7 @@ import { eventually } from '../../../support/eventually.js';
 import { TestCa } from '../../../support/identities.js';
 import { freePorts } from '../../../support/ports.js';
 import { NodeProcess } from '../../../support/process-cluster.js';
+import { untilReady } from '../../../support/readiness.js';
 import { accessBytes, codeOf } from '../../../support/set-access.js';
 import { openTcp } from '../../../features/tls/raw-sockets.js';
 import { tempFolder } from '../../../support/temp-folder.js';
@@ -44,7 +45,9 @@ beforeAll(async () => {
     '--identity',
     nodeIdentity,
   ]);
+  node.clientIdentity = nodeIdentity;
   node.launch();
+  await untilReady([node]);
   const identity = await ca.identity('writer', 'first');
   await eventually('n1 serves', async () => (await codeOf(describeAs(identity))) === 'ok');
 });
