@@ -354,11 +354,12 @@ export interface ReplicaPage {
    */
   readonly scannedTo?: Uint8Array;
   /**
-   * The keys in the range whose records cannot be trusted, for one of two reasons:
+   * The keys in the range whose records cannot be trusted, for one of these reasons:
    *
    * - The record is damaged.
    * - The record is *in doubt*. A repair stored it although the replica had promised a higher Paxos
    *   ballot, and no round has settled the key since. Such keys also appear in `entries`.
+   * - In a snapshot, the key's entry is only a vote (core/scans/snapshot-vote.ts).
    */
   readonly corrupt: readonly Uint8Array[];
   /** The timestamp of the snapshot that was read, if any. */

@@ -27,6 +27,22 @@ const CONCURRENT_KEYS = 64;
  */
 const MAX_NEWER_KEYS = 4_096;
 
+/** The keys on which a source has a plain write, and this replica a newer record of a round. */
+class OlderWrites {
+  readonly keys: KeyDifference[] = [];
+  /** The partitions that are left to the next attempt, to bound the memory. */
+  readonly postponed = new Set<number>();
+  readonly #listed = new Set<number>();
+
+  add(partition: number, difference: KeyDifference): void {
+    const { header, olderHeader } = difference;
+    if (olderHeader === undefined || !isPlainRecord(olderHeader) || isPlainRecord(header)) return;
+    if (this.keys.length < MAX_NEWER_KEYS) this.#listed.add(partition);
+    if (this.#listed.has(partition)) this.keys.push(difference);
+    else this.postponed.add(partition);
+  }
+}
+
 /**
  * The last step of a membership change, which runs after requests have switched to the new
  * replicas. A write may be on only a minority of the new replicas, and the next change could remove
@@ -122,10 +138,7 @@ export class FinalSync {
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
     const newerOnSource: KeyDifference[] = [];
-    // By partition, the keys whose plain write on the source is older than a round's record here.
-    const mayMissWrite = new Map<number, KeyDifference[]>();
-    const postponed = new Set<number>();
-    let mayMissCount = 0;
+    const olderWrites = new OlderWrites();
     const ports = {
       self,
       keyGroups: self.keyGroups,
@@ -142,25 +155,12 @@ export class FinalSync {
       exact: true,
       signal,
       onDifference(partition, difference) {
-        const { winner, header, olderHeader } = difference;
-        if (winner === 'theirs' && newerOnSource.length < MAX_NEWER_KEYS)
-          newerOnSource.push(difference);
-        if (
-          winner !== 'own' ||
-          !olderHeader ||
-          !isPlainRecord(olderHeader) ||
-          isPlainRecord(header)
-        )
-          return;
-        // To bound the memory, further partitions wait for the next attempt.
-        if (!mayMissWrite.has(partition) && mayMissCount < MAX_NEWER_KEYS)
-          mayMissWrite.set(partition, []);
-        if (mayMissWrite.get(partition)?.push(difference) === undefined) postponed.add(partition);
-        else mayMissCount++;
+        if (difference.winner === 'own') olderWrites.add(partition, difference);
+        else if (newerOnSource.length < MAX_NEWER_KEYS) newerOnSource.push(difference);
       },
     });
     if (result.end !== 'complete') return [];
-    const done = new Set(partitions.filter((partition) => !postponed.has(partition)));
+    const done = new Set(partitions.filter((partition) => !olderWrites.postponed.has(partition)));
     for (const { partition, corrupt, rejected } of result.differences) {
       if (corrupt + rejected === 0) continue;
       // The result counts the failed copies, but does not name their keys. So check every key that
@@ -171,15 +171,11 @@ export class FinalSync {
       const wasAnyMissing = arePresent.includes(false);
       if (corrupt > 0 || mayHaveUncheckedKeys || wasAnyMissing) done.delete(partition);
     }
-    await forEachConcurrently(
-      [...mayMissWrite.values()].flat(),
-      CONCURRENT_KEYS,
-      async (difference) => {
-        signal.throwIfAborted();
-        const partition = partitionOf(difference.keyHash);
-        if (!(await this.#takeOverWrite(layout, from, difference))) done.delete(partition);
-      },
-    );
+    await forEachConcurrently(olderWrites.keys, CONCURRENT_KEYS, async (difference) => {
+      signal.throwIfAborted();
+      const partition = partitionOf(difference.keyHash);
+      if (!(await this.#takeOverWrite(layout, from, difference))) done.delete(partition);
+    });
     return [...done];
   }
 
