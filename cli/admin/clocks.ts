@@ -49,15 +49,28 @@ export function withClockOffsets<N extends ClockReading>(nodes: readonly N[]) {
   }));
 }
 
-/** Whether the replica's clock is so far behind that it refuses the coordinator's timestamps. */
+/**
+ * Whether the replica's clock is so far behind that it refuses the coordinator's timestamps, or
+ * others that it sends, which are `leadMs` ahead of the replica's clock.
+ */
 export function refusesTimestamps(
   replica: NodeReport,
   coordinator: NodeReport,
   { maxDriftMs }: Welcome,
+  leadMs = computeLeadMs(coordinator, replica),
 ): boolean {
   // A timestamp ages while an injected delay holds it back.
   const delayMs = coordinator.report?.conditions.injected.delayMs ?? 0;
-  return computeLeadMs(coordinator, replica) - delayMs > REPLICA_DRIFT_FACTOR * maxDriftMs;
+  return leadMs - delayMs > REPLICA_DRIFT_FACTOR * maxDriftMs;
+}
+
+/**
+ * Returns how far the timestamps of an SDK that reaches all `nodes` are ahead of the node's clock.
+ * An SDK follows the median of the nodes that are not quarantined, even if they are cut off.
+ */
+export function computeSdkLeadMs(node: NodeReport, nodes: readonly NodeReport[]): number {
+  const followed = nodes.filter(({ report }) => report && report.state !== 'quarantined');
+  return medianOffset(followed.map((other) => computeLeadMs(other, node)));
 }
 
 /**

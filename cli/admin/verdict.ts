@@ -71,8 +71,9 @@ export function computeVerdict(
     const fail = now > 0 ? `fail for ${formatShare(1 - now)} of the keys` : 'fail';
     if (reports.some(({ reason }) => reason === FULL_DISK_REASON))
       return `Puts at QUORUM ${fail}: ${count} accept new data. Replicas with a full disk still serve reads and deletes.`;
+    // Some succeed: a refused timestamp is accepted once it has aged, if the timeout allows that.
     return readable.length > 0
-      ? `Writes at QUORUM ${fail}: the clocks of the replicas are too far apart.`
+      ? `Writes at QUORUM stall or ${fail}: the clocks of the replicas are too far apart.`
       : `Requests at QUORUM ${fail}: ${serving}.`;
   }
   const caveat = reports.some(({ repair }) => repair.corruptKeys > 0)

@@ -43,7 +43,7 @@ export function rankNodes(
   status: ClusterStatus,
   candidates: readonly ObservedMember[],
 ): readonly ObservedMember[] {
-  const serving = listRoutes(status, 'writes').map(({ coordinator }) => coordinator);
+  const serving = listRoutes(status, 'unary-writes').map(({ coordinator }) => coordinator);
   const ranked = [...new Set([...serving, ...listResponding(status)])].filter((node) =>
     candidates.includes(node),
   );

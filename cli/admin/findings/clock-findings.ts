@@ -2,7 +2,7 @@
 
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { formatDuration, joinNames } from '../../output/format.js';
-import { MAX_CLOCK_OFFSET_MS, refusesTimestamps } from '../clocks.js';
+import { computeSdkLeadMs, MAX_CLOCK_OFFSET_MS, refusesTimestamps } from '../clocks.js';
 import { listResponding, type ClusterStatus, type RespondingMember } from '../cluster-status.js';
 import { isLinked } from '../tolerance/availability.js';
 import type { Finding } from '../verdict.js';
@@ -25,6 +25,9 @@ export function* checkClock(node: RespondingMember, status: ClusterStatus): Iter
     isQuarantined && 'The node refuses to coordinate writes.',
     refusing && `Writes with its timestamps are refused by ${refusing}.`,
     refused && `It refuses writes with the timestamps of ${refused}.`,
+    !isQuarantined &&
+      computeSdkLeadMs(node, nodes) > status.cluster.maxDriftMs &&
+      'It refuses to coordinate writes from SDKs and kvctl.',
   ].filter(Boolean);
   const offsetText = `${formatDuration(Math.abs(offsetMs))} ${offsetMs > 0 ? 'ahead' : 'behind'}`;
   yield {

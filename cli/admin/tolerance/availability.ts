@@ -14,7 +14,7 @@ import {
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import { refusesTimestamps } from '../clocks.js';
+import { computeSdkLeadMs, refusesTimestamps } from '../clocks.js';
 import {
   buildPlacement,
   listResponding,
@@ -56,19 +56,29 @@ export function servesAsReplica(report: NodeStatusReport): boolean {
 
 /**
  * Returns a route for each node that serves, starting with those that can use the most replicas.
- * Where writes work, reads do too.
+ * Each kind of request needs more than the one before: `unary-writes` carry the coordinator's
+ * timestamps, and `writes` must also work with those of an SDK.
  */
-export function listRoutes(status: ClusterStatus, requests: 'reads' | 'writes'): Route[] {
+export function listRoutes(
+  status: ClusterStatus,
+  requests: 'reads' | 'unary-writes' | 'writes',
+): Route[] {
+  const { cluster, nodes } = status;
+  const sdkLeadsMs = new Map(nodes.map((node) => [node.id, computeSdkLeadMs(node, nodes)]));
+  const acceptsSdk = (coordinator: RespondingMember, replica: ObservedMember): boolean =>
+    (sdkLeadsMs.get(coordinator.id) ?? 0) <= cluster.maxDriftMs &&
+    !refusesTimestamps(replica, coordinator, cluster, sdkLeadsMs.get(replica.id));
   const canUse = (coordinator: RespondingMember, replica: ObservedMember): boolean =>
     isLinked(coordinator, replica) &&
     (requests === 'reads' ||
       (coordinator.report.state !== 'quarantined' &&
-        !refusesTimestamps(replica, coordinator, status.cluster)));
+        !refusesTimestamps(replica, coordinator, cluster) &&
+        (requests === 'unary-writes' || acceptsSdk(coordinator, replica))));
   return listResponding(status)
     .filter(({ report }) => servesAsReplica(report))
     .map((coordinator) => ({
       coordinator,
-      unusable: idsOf(status.nodes.filter((replica) => !canUse(coordinator, replica))),
+      unusable: idsOf(nodes.filter((replica) => !canUse(coordinator, replica))),
     }))
     .sort((a, b) => a.unusable.length - b.unusable.length);
 }

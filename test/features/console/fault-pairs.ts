@@ -44,7 +44,10 @@ export function nameFaults(faults: readonly NodeFault[]): string {
   return faults.map((fault) => Object.values(fault).join(' ')).join(', then ');
 }
 
-/** Sends a get or a put through a node, and resolves with whether it succeeded. */
+/**
+ * Sends a get or a put through a node, and resolves with whether it succeeded. A put must succeed
+ * both with the node's timestamp and with that of an SDK that reaches all running nodes.
+ */
 export type Attempt = (
   operation: 'get' | 'put',
   level: Consistency,
@@ -102,7 +105,8 @@ export async function observeRequests(running: readonly string[], attempt: Attem
 }
 
 function describeQuorum(reads: string[], both: string[], failing: string[]): string {
-  if (both.length === 0) return `${reads.length > 0 ? 'Writes' : 'Requests'} at QUORUM fail.`;
+  if (both.length === 0)
+    return reads.length > 0 ? 'Writes at QUORUM stall or fail.' : 'Requests at QUORUM fail.';
   const exceptions = Object.entries({
     Requests: failing.filter((id) => !reads.includes(id)),
     Writes: failing.filter((id) => reads.includes(id)),

@@ -4,6 +4,7 @@
 import { expect, test } from 'vitest';
 import { withClockOffsets } from '../../../cli/admin/clocks.js';
 import { buildOverview } from '../../../cli/ui/cluster-overview.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
 import { DEFAULT_CALL_OPTIONS } from '../../../src/io/messages/link.js';
 import { reportStatus, type StatusSources } from '../../../src/node/status.js';
 import { InjectedFaults } from '../../../src/wire/links/link-faults.js';
@@ -70,20 +71,26 @@ async function fetchOverview(sim: SimCluster) {
 }
 
 const attemptOn =
-  (sim: SimCluster): Attempt =>
+  (sim: SimCluster, sdkWallMs: () => number): Attempt =>
   async (operation, level, via) => {
     const coordinator = sim.node(via).requests;
     const key = Buffer.from(`${operation} ${level} ${via}`);
     const zone = via.replace('n', 'z');
     const deadlineMs = sim.deadlineOn(via);
-    const { code } = await (operation === 'put'
-      ? stampAndPut(coordinator, { key, value: key, level, zone, onStamp() {} }, deadlineMs)
-      : new Promise<{ code?: string | undefined }>((onResponse) => {
-          const options = { ...DEFAULT_CALL_OPTIONS, level, zone };
-          const get = { kind: 'get', key, record: NO_BYTES, options, fresh: true } as const;
-          coordinator.execute({ ...get, deadlineMs, onResponse });
-        }));
-    return code === undefined;
+    const execute = (target: Uint8Array, record: Uint8Array) =>
+      new Promise<{ code?: string | undefined }>((onResponse) => {
+        const options = { ...DEFAULT_CALL_OPTIONS, level, zone };
+        const request = { kind: operation, key: target, record, options, fresh: true } as const;
+        coordinator.execute({ ...request, deadlineMs, onResponse });
+      });
+    if (operation === 'get') return (await execute(key, NO_BYTES)).code === undefined;
+    const sdkKey = Buffer.from(`sdk ${level} ${via}`);
+    const version = { wallMs: Math.floor(sdkWallMs()), logical: 0, writerHi: 1, writerLo: 1 };
+    const answers = await Promise.all([
+      execute(sdkKey, encodeRecord(sdkKey, { version, tombstone: false, value: key })),
+      stampAndPut(coordinator, { key, value: key, level, zone, onStamp() {} }, deadlineMs),
+    ]);
+    return answers.every(({ code }) => code === undefined);
   };
 
 const PAIRS = listFaultPairs(/* isOrdered */ true);
@@ -100,10 +107,20 @@ test.each(PAIRS.map((faults) => ({ name: nameFaults(faults), faults })))(
       }
     });
     const { verdict, tolerance, findings, nodes } = await fetchOverview(sim);
-    const seen = await sim.world.kernel.run(() =>
-      observeRequests(listRunning(sim), attemptOn(sim)),
-    );
-    expect(readClaims(verdict, tolerance)).toEqual(seen);
+    const claims = readClaims(verdict, tolerance);
+    const seen = await sim.world.kernel.run(async () => {
+      const kv = await sim.connect(/* awaitsAll */ false);
+      await sim.sleep(SETTLE_MS);
+      const clientClock = sim.world.clockOf(sim.world.shape.nodes);
+      const sdkWallMs = () => clientClock.wallMs() + kv.cluster().clockOffsetMs;
+      const account = await observeRequests(listRunning(sim), attemptOn(sim, sdkWallMs));
+      for (const consistency of ['ONE', 'QUORUM', 'LINEARIZABLE', 'ALL'] as const) {
+        if (claims.levels[consistency] === '0 %') continue;
+        await kv.put(consistency, 'a level that is shown as available works', { consistency });
+      }
+      return account;
+    });
+    expect(claims).toEqual(seen);
     const hasFailures = Object.values(seen.levels).some((each) => each !== '100 %');
     expect(findings.some(({ fails }) => fails)).toBe(hasFailures);
     // The clocks that are shown differ as the real ones do. A lone clock is unknown.

@@ -48,7 +48,7 @@ test('an injected delay that breaks the links is not reported as a cut', () => {
 test('between two clocks, that of kvctl decides which is named, and the advice covers both', () => {
   const status = withNodesDown(buildStatus('abc', 3), ['n3']);
   expect(listFindings(withClocks(status, [-2_000, 0]), 'clock-off')).toEqual([
-    'The clock of n1 is 2 s behind. It refuses writes with the timestamps of n2. Run chronyc tracking on n1 and n2.',
+    'The clock of n1 is 2 s behind. It refuses writes with the timestamps of n2. It refuses to coordinate writes from SDKs and kvctl. Run chronyc tracking on n1 and n2.',
   ]);
 });
 
@@ -82,7 +82,7 @@ test('a skew that the nodes have measured is named, however slowly they answer k
 test('a small skew is a failure if the cluster tolerates even less', () => {
   const { cluster, nodes } = withClocks(buildStatus('ab', 2), [80, 0]);
   const status = { cluster: { ...cluster, maxDriftMs: 20 }, nodes };
-  expect(computeVerdict(status)).toContain('Writes through n1 fail.');
+  expect(computeVerdict(status)).toContain('Writes at QUORUM stall or fail');
   expect(collectFindings(status).filter(({ fails }) => fails)).toMatchObject([
     { trouble: 'clock-off', node: 'n1' },
   ]);

@@ -4,6 +4,7 @@
 
 import type { Browser } from 'playwright-core';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { medianOffset } from '../../../src/core/clocks/clock-health.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
 import {
   nameFaults,
@@ -28,15 +29,31 @@ let browser: Browser;
 let served: Awaited<ReturnType<typeof runConsole>>;
 let tab: OpenPage;
 
-const attempt: Attempt = (operation, consistency, via) =>
-  withClient<unknown>(endpointOf(via), (client) => {
-    const key = Buffer.from(crypto.randomUUID());
-    const options = { consistency, ...(isLocal(consistency) && { zone: via.replace('n', 'z') }) };
-    return operation === 'get' ? client.get(key, options) : client.put(key, key, options);
-  }).then(
-    () => true,
-    () => false,
+/** Returns what an SDK that reaches these nodes adds to the clock of this machine. */
+async function fetchSdkOffsetMs(running: readonly string[]): Promise<number> {
+  const reports = await Promise.all(
+    running.map((id) => withClient(endpointOf(id), (client) => client.status())),
   );
+  const followed = reports.filter(({ state }) => state !== 'quarantined');
+  return medianOffset(followed.map(({ conditions }) => conditions.injected.skewMs));
+}
+
+const attemptWith =
+  (sdkOffsetMs: number): Attempt =>
+  (operation, consistency, via) =>
+    withClient<unknown>(endpointOf(via), (client) => {
+      const key = Buffer.from(crypto.randomUUID());
+      const options = { consistency, ...(isLocal(consistency) && { zone: via.replace('n', 'z') }) };
+      if (operation === 'get') return client.get(key, options);
+      const version = { wallMs: Date.now() + sdkOffsetMs, logical: 0, writerHi: 1, writerLo: 1 };
+      return Promise.all([
+        client.put(key, key, options),
+        client.put(Buffer.from(crypto.randomUUID()), key, { ...options, version }),
+      ]);
+    }).then(
+      () => true,
+      () => false,
+    );
 
 async function readPage() {
   const { page } = tab;
@@ -76,6 +93,7 @@ export function testFaultPairs(pairs: readonly (readonly NodeFault[])[]): void {
         await page.getByLabel('Findings').waitFor();
         await expect
           .poll(async () => {
+            const attempt = attemptWith(await fetchSdkOffsetMs(running));
             const seen = await observeRequests(running, attempt);
             expect(await readPage()).toEqual(seen);
             return true;
