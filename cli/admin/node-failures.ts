@@ -3,6 +3,7 @@
 
 import { unavailableError, type CommandFailure } from '../output/failure.js';
 import type { NodeReport } from './node-reports.js';
+import type { Finding } from './verdict.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
 export const UNREACHABLE_NODE_ADVICE =
@@ -34,5 +35,15 @@ export function checkAllServing(
   return unavailableError(
     `${states.join(', ')}: some requests to such a node fail`,
     'The reason above says what the node is waiting for, and what to do.',
+  );
+}
+
+/** Returns a failure that states the findings which fail now, or undefined if there are none. */
+export function checkNoneFails(findings: readonly Finding[]): CommandFailure | undefined {
+  const failing = findings.filter(({ fails }) => fails);
+  if (failing.length === 0) return undefined;
+  return unavailableError(
+    failing.map(({ sentence }) => sentence).join(' '),
+    [...new Set(failing.map(({ advice }) => advice))].join(' '),
   );
 }

@@ -7,6 +7,10 @@ import { listResponding, type ClusterStatus, type RespondingMember } from '../cl
 import { isLinked } from '../tolerance/availability.js';
 import type { Finding } from '../verdict.js';
 
+export function checkClocks(status: ClusterStatus): Finding[] {
+  return listResponding(status).flatMap((node) => [...checkClock(node, status)]);
+}
+
 export function* checkClock(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
   const { id, report } = node;
   const isQuarantined = report.state === 'quarantined';
@@ -33,7 +37,7 @@ export function* checkClock(node: RespondingMember, status: ClusterStatus): Iter
   yield {
     trouble: 'clock-off',
     node: id,
-    fails: effects.length > 0,
+    fails: effects.length > 0 || Math.abs(offsetMs) > status.cluster.maxDriftMs,
     sentence: [`The clock of ${id} is ${offsetText}.`, ...effects].join(' '),
     advice: adviseOnClock(node, nodes),
   };

@@ -28,6 +28,8 @@ import {
 import { findCellName, listReplicaIdSets, type ClusterStatus } from '../../admin/cluster-status.js';
 import { describeLostMajority, reachesMajority } from '../../admin/peers.js';
 import { KvCommand } from '../../options/kv-command.js';
+import { checkClocks } from '../../admin/findings/clock-findings.js';
+import { checkLinks } from '../../admin/findings/link-findings.js';
 import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
 import { formatTolerance, renderTolerance } from '../../admin/tolerance/tolerance-view.js';
 import { buildCellRows, renderCells } from '../../admin/tolerance/cell-view.js';
@@ -37,6 +39,7 @@ import {
   UNREACHABLE_NODE_ADVICE,
   requireAllResponded,
   checkAllServing,
+  checkNoneFails,
 } from '../../admin/node-failures.js';
 
 /**
@@ -96,7 +99,7 @@ function selectColumns(...names: (keyof typeof COLUMNS)[]): Column<NodeReport>[]
 export function statusCommand(): KvCommand {
   return new KvCommand(
     'status',
-    'show the status of every node; exit with 5 unless all are serving and a majority is connected',
+    'show the status of every node; exit with 5 unless all are serving and connected, and their clocks agree',
   )
     .details(
       `
@@ -171,9 +174,18 @@ The last lines list the features that all nodes support, and the next step of a 
       // Throws if a node did not respond. The advice mentions `cluster rescue` if a majority is
       // lost.
       requireAllResponded(nodes, appendRescueAdvice(UNREACHABLE_NODE_ADVICE, { cluster, nodes }));
-      const failure = checkAllServing(nodes) ?? checkMajorityConnected({ cluster, nodes });
+      const failure = checkHealth({ cluster, nodes });
       if (failure !== undefined) throw failure;
     });
+}
+
+/** Returns the failure with which the command exits although all nodes have responded, if any. */
+export function checkHealth(status: ClusterStatus): CommandFailure | undefined {
+  return (
+    checkAllServing(status.nodes) ??
+    checkMajorityConnected(status) ??
+    checkNoneFails([...checkLinks(status), ...checkClocks(status)])
+  );
 }
 
 /** Formats the tables and the upgrade state, to fit a 100-column terminal. */

@@ -5,6 +5,7 @@ import { withClockOffsets } from '../../../cli/admin/clocks.js';
 import { collectFindings } from '../../../cli/admin/findings/findings.js';
 import { computeVerdict } from '../../../cli/admin/verdict.js';
 import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
+import { checkHealth } from '../../../cli/commands/cluster/status.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { ClusterPoller } from '../../../cli/ui/cluster-poller.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
@@ -132,4 +133,14 @@ test('the verdict says how many keys fail, and that nothing is known if no node 
   expect(computeVerdict(withNodesDown(status, ['n1', 'n2', 'n3', 'n4', 'n5']))).toContain(
     'unknown',
   );
+});
+
+test('cluster status fails while a node is cut off, or a clock is beyond the tolerance', () => {
+  const healthy = buildStatus('abc', 3);
+  expect(checkHealth(withClocks(healthy, [0, 300, 0]))).toBeUndefined();
+  expect(checkHealth(withClocks(healthy, [0, 700, 0]))?.message).toContain('The clock of n2');
+  expect(checkHealth(withClocks(healthy, [0, -700, 0]))?.message).toContain('The clock of n2');
+  const injected = { ...NO_FAULT_SETTINGS, dropTo: ['n2', 'n3'], dropFrom: ['n2', 'n3'] };
+  const cut = buildStatus('abc', 3, { n1: withConditions({ injected }) });
+  expect(checkHealth(cut)?.message).toBe('n1 is cut off from n2 and n3.');
 });

@@ -619,7 +619,10 @@ describe('kvctl', () => {
     ).toBe(5);
     victim.launch();
     await cluster.ready();
-    expect((await onCluster('cluster', 'status')).code).toBe(0);
+    // The other nodes may not have reconnected yet.
+    await expect
+      .poll(async () => (await onCluster('cluster', 'status')).code, { timeout: 30_000 })
+      .toBe(0);
   });
 
   test('bench measures the cluster, and compares it with a bare echo server', async () => {

@@ -294,7 +294,7 @@ test.each([
   );
   expect((await kvctl(advice, { endpoints })).stderr).toContain('To proceed, add --yes');
   expect(await kvctl(`${advice} --yes`, { endpoints })).toMatchObject({ code: 0 });
-  expect((await kvctl('cluster status', { endpoints })).code).toBe(0);
+  await untilKvctlSucceeds(3, 'cluster status');
   expect((await kvctl('get key', { endpoints })).stdout).toContain('original');
 
   launchGrown('n4', 4, { seeds: addressOf(3) });
