@@ -20,6 +20,7 @@ import {
 } from '../../output/output.js';
 import { formatPendingHints, formatRepairRound } from '../../admin/repair-view.js';
 import { checkAllServing } from '../../admin/node-failures.js';
+import { listReachablePeers } from '../../admin/peers.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
@@ -62,7 +63,7 @@ export function nodeCommand(): KvCommand {
         ['HLC', formatVersion(status.hlc)],
         ['writer', status.writer],
         ['incarnation', status.incarnation],
-        ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],
+        ['offset', formatOffset(status, format)],
         ['drift refusals', formatCount(status.driftRefusals)],
         ['commit counter', formatCount(status.commitCounter)],
         ['keys', formatKeyCounts(status.contents)],
@@ -120,4 +121,12 @@ function formatStoreSize({ storeBytes, contents }: NodeStatusReport): string {
  */
 function formatIfConnected({ state }: PeerStatusReport, ms: number): string {
   return state === 'connected' ? formatMs(ms) : '-';
+}
+
+/** A node reports 0 if it has too few clocks for a median. `-o raw` keeps that number for scripts. */
+export function formatOffset(report: NodeStatusReport, format: string): string {
+  const isUnknown = report.offsetMs === 0 && listReachablePeers({ report }).size < 2;
+  return isUnknown && format !== 'raw'
+    ? 'unknown: it is connected to fewer than two peers; see `kvctl clock`'
+    : `${formatMs(report.offsetMs)} from the median of its peers`;
 }

@@ -6,6 +6,7 @@ import { collectFindings } from '../../../cli/admin/findings/findings.js';
 import { computeVerdict } from '../../../cli/admin/verdict.js';
 import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
 import { checkHealth } from '../../../cli/commands/cluster/status.js';
+import { formatOffset } from '../../../cli/commands/diagnose/node.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { ClusterPoller } from '../../../cli/ui/cluster-poller.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
@@ -143,4 +144,12 @@ test('cluster status fails while a node is cut off, or a clock is beyond the tol
   const injected = { ...NO_FAULT_SETTINGS, dropTo: ['n2', 'n3'], dropFrom: ['n2', 'n3'] };
   const cut = buildStatus('abc', 3, { n1: withConditions({ injected }) });
   expect(checkHealth(cut)?.message).toBe('n1 is cut off from n2 and n3.');
+});
+
+test('the offset of a node that hears only one peer is unknown', () => {
+  const [n1, n2] = buildStatus('abc', 3, { n1: cutFrom('n3') }).nodes.map(({ report }) =>
+    formatOffset({ ...(report as RespondingMember['report']), offsetMs: 0 }, 'table'),
+  );
+  expect(n1).toMatch(/^unknown/);
+  expect(n2).toBe('0.0 ms from the median of its peers');
 });
