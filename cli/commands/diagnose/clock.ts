@@ -10,7 +10,8 @@ import {
   type NodeReport,
 } from '../../admin/node-reports.js';
 import { note, printRows, type Column } from '../../output/output.js';
-import { requireAllResponded } from '../../admin/node-failures.js';
+import { checkNoneFails, requireAllResponded } from '../../admin/node-failures.js';
+import { checkClocks } from '../../admin/findings/clock-findings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 /**
@@ -35,7 +36,9 @@ OFFSET     the node's wall clock minus the median of the responding nodes' clock
            offset means that its clock is behind. In a tie, the clock of this machine decides,
            if it agrees with some node.
 HLC AHEAD  how far the node's hybrid logical clock is ahead of its wall clock
-REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
+REFUSALS   requests rejected with CLOCK_DRIFT since the node started
+
+It names each clock that is off, and exits with 5 if one is beyond what the cluster tolerates.`,
     )
     .run(async (settings) => {
       const { cluster, nodes } = await fetchClusterStatus(settings);
@@ -44,6 +47,12 @@ REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
         if (report?.state === 'quarantined') note(`${id} is quarantined: ${report.reason}`);
       }
       note(`The cluster tolerates a clock drift of ${cluster.maxDriftMs} ms.`);
+      const findings = checkClocks({ cluster, nodes });
+      for (const { sentence, advice, fails } of findings) {
+        if (!fails) note(`warning: ${sentence} ${advice}`);
+      }
+      const failure = checkNoneFails(findings);
+      if (failure !== undefined) throw failure;
       requireAllResponded(nodes);
     });
 }
