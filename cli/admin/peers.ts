@@ -14,6 +14,7 @@ const PING_SLACK_MS = 400;
 type PeersById = ReadonlyMap<string, PeerStatusReport>;
 type WithReport = { readonly report: NodeStatusReport };
 type WithOptionalReport = { readonly report: NodeStatusReport | undefined };
+type MemberWithReport = WithOptionalReport & { readonly id: string };
 
 /**
  * Returns how long ago the peer last pinged the node, or undefined if the node's release does not
@@ -66,13 +67,41 @@ export function reachesMajority(report: NodeStatusReport): boolean {
   return listLivePeers(report).length + 1 >= majority(memberChange?.members ?? peers.length + 1);
 }
 
-/** Names the peers that a node without a majority cannot reach. */
-export function describeLostMajority(report: NodeStatusReport): string {
+/**
+ * Returns the peers that the node does not use because they say themselves that they do not serve,
+ * with their states. `nodes` are all members. The network may well be in order.
+ */
+export function findPeersNotServing(
+  { peers }: NodeStatusReport,
+  nodes: readonly MemberWithReport[],
+): Map<string, string> {
+  const unused = new Set(
+    peers.flatMap(({ nodeId, state }) => (state === 'connecting' ? nodeId : [])),
+  );
+  return new Map(
+    nodes.flatMap(({ id, report }) =>
+      report && unused.has(id) && !['serving', 'quarantined'].includes(report.state)
+        ? [[id, report.state] as const]
+        : [],
+    ),
+  );
+}
+
+/** Names the peers that a node without a majority lacks, and says why. */
+export function describeLostMajority(
+  report: NodeStatusReport,
+  nodes: readonly MemberWithReport[],
+): string {
   const live = listLivePeers(report);
-  const missing = report.peers
-    .filter((peer) => !live.includes(peer))
+  const notServing = findPeersNotServing(report, nodes);
+  const unreachable = report.peers
+    .filter((peer) => !live.includes(peer) && !notServing.has(peer.nodeId))
     .map(({ nodeId, address }) => `${nodeId} at ${address}`);
-  return `${report.nodeId} cannot reach a majority of the members; unreachable: ${missing.join(', ')}`;
+  return [
+    `${report.nodeId} ${notServing.size > 0 ? 'lacks' : 'cannot reach'} a majority of the members`,
+    ...[...notServing].map(([id, state]) => `${id} answers, but is ${state}`),
+    ...(unreachable.length > 0 ? [`unreachable: ${unreachable.join(', ')}`] : []),
+  ].join('; ');
 }
 
 function listLivePeers({ peers, members }: NodeStatusReport): NodeStatusReport['peers'] {

@@ -18,6 +18,7 @@ import { REPAIR_COLUMNS, listRepairNotes, omitUnrelatedPeers } from '../../admin
 import { describeUpgrade, explainRejection } from '../../admin/upgrade-view.js';
 import { listIdentityWarnings } from '../../admin/identity-notes.js';
 import { hasKeyGroups } from '../../../src/core/cluster/cluster-id.js';
+import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import {
   checkStaleCopies,
@@ -26,7 +27,7 @@ import {
   reporterAddressOf,
 } from '../../admin/recovery-advice.js';
 import { findCellName, listReplicaIdSets, type ClusterStatus } from '../../admin/cluster-status.js';
-import { describeLostMajority, reachesMajority } from '../../admin/peers.js';
+import { describeLostMajority, findPeersNotServing, reachesMajority } from '../../admin/peers.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { checkClocks } from '../../admin/findings/clock-findings.js';
 import { checkLinks } from '../../admin/findings/link-findings.js';
@@ -107,7 +108,7 @@ The first three tables show each node's state, load and storage. Columns that wo
 characters continue in an extra table.
 
 STATE      whether the node is serving; "faults" means that a fault was injected for testing
-PEERS      number of connected peers
+PEERS      number of connected peers; a peer that is not serving does not count as connected
 RTT        round-trip time to the node, through another node if it is not directly reachable
 OFFSET     the node's clock minus the median of the responding nodes' clocks
 WRITES, READS
@@ -160,7 +161,7 @@ The last lines list the features that all nodes support, and the next step of a 
         if (rejection) note(printable(`${rejection.sentence} ${rejection.advice}`));
         else if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
         if (report?.state === 'serving' && !reachesMajority(report))
-          note(describeLostMajority(report));
+          note(describeLostMajority(report, nodes));
         for (const fault of report?.faults ?? []) note(`${id} has an injected fault: ${fault}`);
         for (const line of [...listRepairNotes(node), ...describeDamagedStores(node)]) note(line);
         if (report === undefined) note(`${id} cannot be reached: ${reason}`);
@@ -195,7 +196,12 @@ export function renderStatus(status: ClusterStatus): string {
   const replicaIdSets = listReplicaIdSets(status);
   const cells = buildCellRows(status);
   return [
-    ...STATUS_TABLES.map((columns) => renderSplitTable(columns, nodes)),
+    ...STATUS_TABLES.map((columns) =>
+      renderSplitTable(
+        columns.map((each) => (each === COLUMNS.peers ? buildPeersColumn(nodes) : each)),
+        nodes,
+      ),
+    ),
     renderWrappedTable(
       REPAIR_COLUMNS,
       cells.length > 0 ? nodes.map((node) => omitUnrelatedPeers(node, replicaIdSets)) : nodes,
@@ -205,6 +211,15 @@ export function renderStatus(status: ClusterStatus): string {
     ...(hasKeyGroups(status.cluster.clusterId) ? [KEY_GROUPS_LINE] : []),
     `${upgradeLines.join('\n')}\n`,
   ].join('\n');
+}
+
+/** Says how many peers are missing because they do not serve, which is no fault of the network. */
+function buildPeersColumn(nodes: readonly NodeReport[]): Column<NodeReport> {
+  const formatPeers = (report: NodeStatusReport): string => {
+    const { size } = findPeersNotServing(report, nodes);
+    return formatConnectedPeers(report.peers) + (size > 0 ? `, ${size} not serving` : '');
+  };
+  return reportColumn('PEERS', (report) => report, formatPeers);
 }
 
 /** Formats a duration as `2h5m`, which leaves room for Kubernetes addresses in the same table. */

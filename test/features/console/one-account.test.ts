@@ -3,9 +3,10 @@
 import { beforeAll, expect, test, vi } from 'vitest';
 import { withClockOffsets } from '../../../cli/admin/clocks.js';
 import { collectFindings } from '../../../cli/admin/findings/findings.js';
+import { describeLostMajority } from '../../../cli/admin/peers.js';
 import { computeVerdict } from '../../../cli/admin/verdict.js';
 import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
-import { checkHealth } from '../../../cli/commands/cluster/status.js';
+import { checkHealth, renderStatus } from '../../../cli/commands/cluster/status.js';
 import { formatOffset } from '../../../cli/commands/diagnose/node.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { ClusterPoller } from '../../../cli/ui/cluster-poller.js';
@@ -152,4 +153,18 @@ test('the offset of a node that hears only one peer is unknown', () => {
   );
   expect(n1).toMatch(/^unknown/);
   expect(n2).toBe('0.0 ms from the median of its peers');
+});
+
+const refilling: Edit = () => ({ state: 'refilling' });
+
+test('peers that answer but do not serve are not shown as unreachable', () => {
+  const status = buildStatus('abc', 3, {
+    n1: ({ peers }) => ({ peers: peers.map((peer) => ({ ...peer, state: 'connecting' })) }),
+    n2: refilling,
+    n3: refilling,
+  });
+  expect(describeLostMajority((status.nodes[0] as RespondingMember).report, status.nodes)).toBe(
+    'n1 lacks a majority of the members; n2 answers, but is refilling; n3 answers, but is refilling',
+  );
+  expect(renderStatus(status)).toMatch(/^n1 .* 0\/2, 2 not serving/m);
 });

@@ -151,7 +151,7 @@ test('the note on a node without a majority omits the peers that it reaches', ()
   const members = report.members.map((each) =>
     each.nodeId === 'n3' ? { ...each, status: 'dead' as const } : each,
   );
-  expect(describeLostMajority({ ...report, members })).toMatch(/unreachable: n3 at \S+$/);
+  expect(describeLostMajority({ ...report, members }, [])).toMatch(/unreachable: n3 at \S+$/);
 });
 
 test('regions that are cut from each other are reported to serve their LOCAL levels', () => {
