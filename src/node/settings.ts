@@ -207,14 +207,16 @@ export function parseSetting<K extends SettingName>(
  */
 export function buildNodeConfig(source: SettingSource): NodeConfig {
   const values: Record<string, unknown> = {};
+  let identityOrigin = 'identity';
   for (const { name: setting } of SETTINGS) {
     const found = source.find(setting);
+    if (found !== undefined && setting === 'identity') identityOrigin = found.origin;
     if (found !== undefined) values[setting] = parseSetting(setting, found.value, found.origin);
   }
-  return applyDefaults(values, source);
+  return applyDefaults(values, source, identityOrigin);
 }
 
-function applyDefaults(values: Values, source: SettingSource) {
+function applyDefaults(values: Values, source: SettingSource, identityOrigin: string) {
   const throwMissing = (setting: SettingName): never => {
     throw invalidArgument(setting, source.whenMissing(setting));
   };
@@ -225,7 +227,7 @@ function applyDefaults(values: Values, source: SettingSource) {
   if (holder !== undefined && holder.role !== NODE_ROLE)
     throw new KvError(
       'INVALID_ARGUMENT',
-      `identity: ${identity?.label} has the role ${holder.role}; a node needs its own file, with the role node`,
+      `${identityOrigin}: ${identity?.label} has the role ${holder.role}; a node needs its own file, with the role node`,
     );
   const node = values.node ?? holder?.name ?? throwMissing('node');
   // A node that joins through seeds needs no member list, because it gets one from them.

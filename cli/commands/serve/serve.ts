@@ -57,6 +57,8 @@ Examples:
       const flags = Object.fromEntries(
         SETTINGS.map(({ name }) => [name, options[camelCase(name)]]),
       );
+      // That option also takes QUORATE_IDENTITY, which messages must name as the source.
+      if (self.getOptionValueSourceWithGlobals('identity') === 'env') delete flags['identity'];
       const file =
         (self.getOptionValue('config') as string | undefined) ?? process.env['QUORATE_CONFIG'];
       const warnings: string[] = [];
