@@ -103,6 +103,11 @@ describe.each(Object.entries(DELETIONS))('after %s', (name, remove) => {
     }));
 });
 
+/** A deletion may remove a commit before its append has learned that it was chosen. */
+function expectOvertaken(error: unknown): void {
+  expect(error).toMatchObject({ code: 'REFUSED', outcome: 'unknown' });
+}
+
 test('a checkpoint that is left from a deleted stream is ignored, and the new events get new ids', () =>
   withThreeNodes(async (kv, sim) => {
     const ids = new Set<string>();
@@ -414,7 +419,7 @@ describe('stream.delete', () => {
       const appenders = upTo(count).map(async (n) => {
         const stream = (await startClient(sim, `a${n}`)).kv.stream('s');
         const append = async () => ({ length } = await stream.append(upTo(1 + (length % 3))));
-        while (!over.signal.aborted) await append();
+        while (!over.signal.aborted) await append().catch(expectOvertaken);
       });
       for (const _ of upTo(5)) {
         const before = length;
