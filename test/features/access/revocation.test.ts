@@ -96,7 +96,7 @@ test('a node that has lost its folder serves no key until it knows the revocatio
   rmSync(join(cluster.folder, 'n1'), { recursive: true });
   await cluster.node().start();
   await expect(onN1(stolen, (client) => client.get(text('orders/1')))).rejects.toThrow(
-    'has not read the access record',
+    'its data folder is empty',
   );
   await Promise.all(['n2', 'n3'].map((id) => cluster.node(id).start()));
   await eventually('n1 refuses the name', async () => {

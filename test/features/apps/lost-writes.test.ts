@@ -43,13 +43,14 @@ async function start(sim: SimCluster, ids: readonly string[]): Promise<void> {
 
 async function startEmpty(sim: SimCluster, ids: readonly string[]): Promise<void> {
   for (const id of ids) sim.machine(id).disk.restore(new SortedEntries(), 'intact');
+  if (ids.length === NODES.length) sim.machine('n1').repeatInit();
   await start(sim, ids);
 }
 
 test.each([
-  ['the only disk that held it', ['n1']],
-  ['the whole cluster', NODES],
-])('a session whose write was lost with %s fails at once, and a new one works', (_, lost) =>
+  ['the only disk that held it', ['n1'], 'STALE'],
+  ['the whole cluster', NODES, 'WRONG_CLUSTER'],
+])('a session whose write was lost with %s fails at once, and a new one works', (_, lost, code) =>
   withSimCluster(3, NO_REPAIR, async (sim) => {
     const { session } = await seeOnOneReplica(sim, await sim.connect());
     const token = await session.token();
@@ -65,8 +66,10 @@ test.each([
     expect(error.advice).toMatch(/kv\.session\(\)/);
     // A single read: the client did not retry.
     expect(countReads(sim) - reads).toBe(1);
+    // The session's own connection does not move to a new cluster.
     expect(await failureOf(session.get('cart', { maxStaleMs: 0 }))).toMatchObject({
-      advice: error.advice,
+      code,
+      retryable: false,
     });
 
     const renewed = kv.session();

@@ -9,7 +9,9 @@ test('the SDK routes a transaction around a node that is being rebuilt and does 
     const machine = sim.machine('n1');
     // Restarts n1 with an empty disk, so that it has to be rebuilt.
     sim.wipe('n1');
-    await sim.until(() => machine.node?.replica.servingState.state === 'refilling');
+    // An SDK uses a node only once it has the cluster's identity.
+    await sim.until(() => Boolean(machine.node?.replica.clusterIdentity.id));
+    expect(machine.node?.replica.servingState.state).toBe('refilling');
     // Keeps the rebuild from finishing.
     machine.disk.hangs = 'writes';
     expect(machine.node?.replica.features.report.final).toEqual([]);

@@ -27,7 +27,7 @@ function asKvError(error: unknown): KvError {
 
 test.each([
   { seed: 1, keepTtl: true },
-  { seed: 2, keepTtl: false },
+  { seed: 3, keepTtl: false },
 ])('each cas on a value takes effect as it reports, with %o', ({ seed, keepTtl }) =>
   withSimCluster(3, {}, async (sim) => {
     const random = createStream(seed, 'cas');

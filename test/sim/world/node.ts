@@ -137,6 +137,11 @@ export class SimNode {
     if (this.parts.getsInit === true) await this.#initialize(process, node);
   }
 
+  /** Has the operator run `kvctl cluster init` again after the next start. Needs `getsInit`. */
+  repeatInit(): void {
+    this.#isInitialized = false;
+  }
+
   async #initialize({ clock, timers }: SimProcess, node: Node): Promise<void> {
     while (!this.#isInitialized) {
       try {

@@ -116,7 +116,7 @@ test('an emptied first node finds its grown cluster through a seed that starts l
   const n1 = start(1, 'new-disk', '--members', `n1=${moved}`, '--seeds', endpoints[1] as string);
   await eventually('n1 waits', () => ADVICE.test(n1.log));
   for (const n of [2, 3]) start(n, 'volume');
-  await eventually('n1 serves', async () => (await n1.status()).state === 'serving');
+  await untilState([n1], 'serving');
   expect((await asAdmin(`get order --consistency ALL --endpoints ${moved}`)).stdout).toContain(
     'paid',
   );
