@@ -1,3 +1,4 @@
+import { NO_BYTES } from '../../core/bytes.js';
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { invariant } from '../../core/invariant.js';
@@ -7,7 +8,12 @@ import { idsOf } from '../../core/members/member-list.js';
 import { isSource } from '../../core/members/partition-states.js';
 import { missesWrite } from '../../core/paxos/missed-write.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
-import { compareRecords, isPlainRecord, versionOf } from '../../core/records/record.js';
+import {
+  compareRecords,
+  haveSameHeader,
+  isPlainRecord,
+  versionOf,
+} from '../../core/records/record.js';
 import { encodeVersion } from '../../core/records/version.js';
 import { readFromPeer, type Peer } from '../../io/messages/peer.js';
 import { forEachConcurrently, untilAborted, type BlockedReason } from '../loop.js';
@@ -27,18 +33,25 @@ const CONCURRENT_KEYS = 64;
  */
 const MAX_NEWER_KEYS = 4_096;
 
-/** The keys on which a source has a plain write, and this replica a newer record of a round. */
-class OlderWrites {
-  readonly keys: KeyDifference[] = [];
+/** The plain writes of a source that a round's record on this replica may miss. */
+class SourceWrites {
+  /** `write` is the header of the source's record. */
+  readonly keys: (KeyDifference & { readonly write: Uint8Array })[] = [];
   /** The partitions that are left to the next attempt, to bound the memory. */
   readonly postponed = new Set<number>();
   readonly #listed = new Set<number>();
 
   add(partition: number, difference: KeyDifference): void {
-    const { header, olderHeader } = difference;
-    if (olderHeader === undefined || !isPlainRecord(olderHeader) || isPlainRecord(header)) return;
-    if (this.keys.length < MAX_NEWER_KEYS) this.#listed.add(partition);
-    if (this.#listed.has(partition)) this.keys.push(difference);
+    const { winner, header, olderHeader } = difference;
+    // A newer write counts too, because a round's record may get here before its copy.
+    const write = winner === 'theirs' ? header : olderHeader;
+    if (write === undefined || !isPlainRecord(write)) return;
+    if (winner === 'own' && isPlainRecord(header)) return;
+    const hasRoom = this.keys.length < MAX_NEWER_KEYS;
+    if (hasRoom) this.#listed.add(partition);
+    // An older write differs again in the next attempt, so its partition must be listed as a whole.
+    const mustList = winner === 'own' && this.#listed.has(partition);
+    if (hasRoom || mustList) this.keys.push({ ...difference, write });
     else this.postponed.add(partition);
   }
 }
@@ -138,7 +151,7 @@ export class FinalSync {
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
     const newerOnSource: KeyDifference[] = [];
-    const olderWrites = new OlderWrites();
+    const sourceWrites = new SourceWrites();
     const ports = {
       self,
       keyGroups: self.keyGroups,
@@ -155,12 +168,13 @@ export class FinalSync {
       exact: true,
       signal,
       onDifference(partition, difference) {
-        if (difference.winner === 'own') olderWrites.add(partition, difference);
-        else if (newerOnSource.length < MAX_NEWER_KEYS) newerOnSource.push(difference);
+        sourceWrites.add(partition, difference);
+        if (difference.winner === 'theirs' && newerOnSource.length < MAX_NEWER_KEYS)
+          newerOnSource.push(difference);
       },
     });
     if (result.end !== 'complete') return [];
-    const done = new Set(partitions.filter((partition) => !olderWrites.postponed.has(partition)));
+    const done = new Set(partitions.filter((partition) => !sourceWrites.postponed.has(partition)));
     for (const { partition, corrupt, rejected } of result.differences) {
       if (corrupt + rejected === 0) continue;
       // The result counts the failed copies, but does not name their keys. So check every key that
@@ -171,7 +185,7 @@ export class FinalSync {
       const wasAnyMissing = arePresent.includes(false);
       if (corrupt > 0 || mayHaveUncheckedKeys || wasAnyMissing) done.delete(partition);
     }
-    await forEachConcurrently(olderWrites.keys, CONCURRENT_KEYS, async (difference) => {
+    await forEachConcurrently(sourceWrites.keys, CONCURRENT_KEYS, async (difference) => {
       signal.throwIfAborted();
       const partition = partitionOf(difference.keyHash);
       if (!(await this.#takeOverWrite(layout, from, difference))) done.delete(partition);
@@ -180,22 +194,29 @@ export class FinalSync {
   }
 
   /**
-   * Returns true if this replica's record covers the source's older plain write. Otherwise it runs
-   * a round with that write and returns false, because a former replica can no longer defend it.
+   * Returns true unless this replica's record misses the source's plain write. Otherwise it runs a
+   * round with that write and returns false, because a former replica can no longer defend it.
    */
-  async #takeOverWrite(layout: Layout, source: Peer, difference: KeyDifference): Promise<boolean> {
+  async #takeOverWrite(
+    layout: Layout,
+    source: Peer,
+    { key, keyHash, header, write }: SourceWrites['keys'][number],
+  ): Promise<boolean> {
     const { replica, clock, settle } = this.ports;
-    const { key, keyHash, header, olderHeader } = difference;
     const deadlineMs = clock.monotonicMs() + KEY_TIMEOUT_MS;
     const call = { key, keyHash, deadlineMs, placementVersion: layout.placement.version };
+    // Returns no bytes for an absent key, and undefined if the read fails.
     const readRecord = async (peer: Peer): Promise<Uint8Array | undefined> => {
       const response = await readFromPeer(peer, 'record', call);
-      const isFound = response.kind === 'found' && isUsableResponse(response, keyHash);
-      return isFound ? response.record : undefined;
+      if (!isUsableResponse(response, keyHash)) return undefined;
+      return response.kind === 'found' ? response.record : NO_BYTES;
     };
     const own = await readRecord(replica);
-    if (own !== undefined && !missesWrite(own, olderHeader as Uint8Array)) return true;
-    await settle(key, encodeVersion(versionOf(header)), deadlineMs, await readRecord(source));
+    if (own !== undefined && (own.length === 0 || !missesWrite(own, write))) return true;
+    const record = await readRecord(source);
+    // A source that is still a replica may have a newer record by now, even above the round's ballot.
+    if (record !== undefined && haveSameHeader(record, write))
+      await settle(key, encodeVersion(versionOf(header)), deadlineMs, record);
     return false;
   }
 

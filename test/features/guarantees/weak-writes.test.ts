@@ -5,14 +5,22 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/api/types/kv.js';
 import type { PutOptions } from '../../../src/client/api/types/options.js';
+import { idsOf } from '../../../src/core/members/member-list.js';
 import { WRITE_DEFENSE_FEATURE } from '../../../src/core/paxos/missed-write.js';
 import { isPlainRecord } from '../../../src/core/records/record.js';
 import { DELETE } from '../../../src/index.js';
+import { RecordCopy } from '../../../src/maintenance/copy-flow.js';
 import { NodeFeatures } from '../../../src/replica/membership/node-features.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { REGION_ROUND_TRIP_MS } from '../../sim/world/regions.js';
-import { replacing, withChangingCluster } from '../membership/changing-cluster.js';
+import {
+  KEY,
+  PARTITION,
+  replacing,
+  replicating,
+  withChangingCluster,
+} from '../membership/changing-cluster.js';
 import { inRegions } from '../regions/stage.js';
 import { around } from '../transactions/interference.js';
 import { cutOff, fillDisks, heal } from './faults.js';
@@ -192,6 +200,27 @@ describe('a write on a node that is cut off', () => {
     }),
   );
 });
+
+test('the write of a former replica outlasts a round between the final comparison and the copy', () =>
+  withChangingCluster({ zones: ['', '', '', ''], replication: 4 }, async (sim) => {
+    const key = KEY.toString();
+    const { kv } = await connectOnlyTo(sim, 'n1');
+    await kv.put(key, 'old', ALL);
+    const leaving = idsOf(sim.world.members.layout.replicasOf(PARTITION)).slice(-1);
+    await sim.store(leaving, key, 'new');
+    const held: (() => void)[] = [];
+    around(RecordCopy, 'send', (send, given) => {
+      if (held.length < 3) held.push(() => send(...given));
+      else send(...given);
+    });
+    const change = sim.change(replicating(3));
+    await sim.until(() => held.length === 3);
+    await failCas(kv, key);
+    await sim.sleep(10);
+    for (const send of held) send();
+    await change;
+    expect(await kv.get(key, ALL)).toBe('new');
+  }));
 
 test('the delete of an absent key reports no change', () =>
   withSimCluster(3, {}, async (sim) => {

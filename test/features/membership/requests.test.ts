@@ -6,6 +6,7 @@
 // `{ blocked: reason }`. In the status, `obstacle` is that reason.
 
 import { describe, expect, test, vi } from 'vitest';
+import { hashKey } from '../../../src/core/cluster/key-groups.js';
 import { KvError } from '../../../src/core/errors.js';
 import { Layout } from '../../../src/core/members/layout.js';
 import { planMemberChange } from '../../../src/core/members/member-change.js';
@@ -16,6 +17,8 @@ import {
   advanceChange,
   type MemberList,
 } from '../../../src/core/members/member-list.js';
+import { decodeRecord, encodeRecord } from '../../../src/core/records/record.js';
+import { successorOf, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { Bootstrap } from '../../../src/maintenance/bootstrap/bootstrap.js';
 import { buildCopyCall } from '../../../src/maintenance/bootstrap/rebuild.js';
 import { refused } from '../../../src/replica/failure.js';
@@ -419,3 +422,26 @@ test.each([
     expect([blocked === undefined, settled]).toEqual([hasArrived, hasArrived ? [] : [KEY]]);
   }),
 );
+
+test('the final sync takes over only the write that it has compared, which is below its ballot', () =>
+  withChangingCluster(THREE_NODES, async (sim) => {
+    const { finalSync, exchange, ports } = sim.node('n1').reconfiguration;
+    const { replica } = ports;
+    const fields = decodeRecord(await sim.store(['n3'], 'key', 'missed'))!;
+    const version = successorOf(fields.version);
+    const record = encodeRecord(KEY, { ...fields, version, changed: ZERO_VERSION });
+    const call = { deadlineMs: sim.deadlineOn('n1'), placementVersion: 1, onApplied() {} };
+    replica.apply(buildCopyCall(KEY, hashKey(KEY, false), record, call), 0);
+    await sim.sleep(100);
+    const reports = await exchange.collectReports(replica.memberList.layout);
+    exchange.collectReports = async () => reports;
+    // n3 is still a replica, and gets a newer write after the comparison.
+    const read = replica.read.bind(replica);
+    replica.read = (...given) => void sim.store(['n3'], 'key', 'newer').then(() => read(...given));
+    const settle = vi.fn();
+    Object.assign(ports, { settle });
+    expect(
+      await finalSync.run(buildSwitchedLayout(sim), new AbortController().signal),
+    ).toBeDefined();
+    expect(settle).not.toHaveBeenCalled();
+  }));
