@@ -10,6 +10,7 @@ import { WRITE_DEFENSE_FEATURE } from '../../../src/core/paxos/missed-write.js';
 import { isPlainRecord } from '../../../src/core/records/record.js';
 import { DELETE } from '../../../src/index.js';
 import { RecordCopy } from '../../../src/maintenance/copy-flow.js';
+import { DISK_FULL } from '../../../src/replica/failure.js';
 import { NodeFeatures } from '../../../src/replica/membership/node-features.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
@@ -245,17 +246,41 @@ test('a session reads on while a replica is down, after rounds that changed noth
     }
   }));
 
-test('during an upgrade, the coordinator defends a write for replicas of the old release', () =>
-  withSimCluster(3, {}, async (sim) => {
-    around(NodeFeatures, 'featuresSupportedBy', (list, [id]) =>
-      list(id)?.filter((name) => name !== WRITE_DEFENSE_FEATURE),
-    );
-    around(PromisedBallots, 'checkWrite', (check, [call, current]) =>
-      check(call, current && isPlainRecord(current) ? undefined : current),
-    );
-    const race = { via: ['n3', 'n1'], options: ONE, spreadMs: 2 } as const;
-    expect(await findLostWrites(sim, failCas, race)).toEqual([]);
-  }));
+function withoutDefense(): void {
+  around(NodeFeatures, 'featuresSupportedBy', (list, [id]) =>
+    list(id)?.filter((name) => name !== WRITE_DEFENSE_FEATURE),
+  );
+  around(PromisedBallots, 'checkWrite', (check, [call, current]) =>
+    check(call, current && isPlainRecord(current) ? undefined : current),
+  );
+}
+
+describe('during an upgrade, the coordinator defends a write for replicas of the old release', () => {
+  test('against the round of another node', () =>
+    withSimCluster(3, {}, async (sim) => {
+      withoutDefense();
+      const race = { via: ['n3', 'n1'], options: ONE, spreadMs: 2 } as const;
+      expect(await findLostWrites(sim, failCas, race)).toEqual([]);
+    }));
+
+  test('against its own ballot lease', () =>
+    withSimCluster(3, {}, async (sim) => {
+      withoutDefense();
+      const { kv } = await connectOnlyTo(sim, 'n1');
+      await kv.put('k', 'old', ALL);
+      // n3 misses the rounds that take the lease, and so is the only one to store the write.
+      let isBehind = true;
+      around(PromisedBallots, 'checkWrite', (check, [call, current], self) => {
+        if (!isBehind || self !== sim.node('n3').replica.promises) return check(call, current);
+        isBehind = !isPlainRecord(call.record);
+        return isBehind ? DISK_FULL : check(call, current);
+      });
+      for (let round = 0; round < 3; round++) await failCas(kv, 'k');
+      await kv.put('k', 'new', ONE);
+      await sim.sleep(10_000);
+      expect(await kv.get('k', ALL)).toBe('new');
+    }));
+});
 
 test('a round gets past the holders of a write although the replica without it has a full disk', () =>
   withSimCluster(3, { antiEntropyMs: 3_600_000 }, async (sim) => {
