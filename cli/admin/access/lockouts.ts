@@ -12,13 +12,14 @@ import {
 } from '../../../src/core/access/revocations.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
 import type { NodeReport } from '../node-reports.js';
+import { servesAsReplica } from '../tolerance/availability.js';
 import { refusalError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 
 /**
  * Throws if the change would leave nobody able to undo it: if it rejects this command's certificate,
- * or revokes so many of the access record's `replicas` that those left running are no quorum.
+ * or revokes so many of the access record's `replicas` that those left serving are no quorum.
  */
 export function checkLockouts(
   before: RevocationsByName,
@@ -34,16 +35,21 @@ export function checkLockouts(
       "Nothing was changed. Run the command with another admin's or a node's --identity. `kvctl cert add NAME --role admin` creates an admin.",
     );
   }
-  // A replica that is down may never return.
+  // A replica that is down may never return, and one that is being rebuilt needs the others.
   const listAbsent = (revocations: RevocationsByName) =>
-    replicas.filter(({ id, report }) => !report || revocations.get(id)?.state === 'revoked');
+    replicas.filter(
+      ({ id, report }) =>
+        !report ||
+        !servesAsReplica(report) ||
+        findRejectionReason(revocations, { name: id, ...certificateDatesOf(report) }) !== undefined,
+    );
   const absentIds = listAbsent(after).map(({ id }) => id);
   const hasQuorum = replicas.length - absentIds.length >= majority(replicas.length);
   if (hasQuorum || absentIds.length <= listAbsent(before).length) return;
   throw refusalError(
     'LOCKOUT',
     `without ${absentIds.join(' and ')}, the cluster would have no quorum, not even for kvctl readmit`,
-    "Nothing was changed. First start a member that is down, or readmit or remove a revoked one. If a node's identity was stolen, replace the CA: kvctl cert renew --new-ca",
+    "Nothing was changed. First get the other members to serve, or remove them. A revoked one needs kvctl readmit, and then a new certificate. If a node's identity was stolen, replace the CA: kvctl cert renew --new-ca",
   );
 }
 
@@ -52,6 +58,11 @@ export function checkLockouts(
  * every revocation of the name counts as a possible lockout.
  */
 const UNKNOWN_DATES: CertificateDates = { notBeforeMs: 0 };
+
+function certificateDatesOf(report: NodeReport['report']): CertificateDates {
+  const { issuedAtMs = 0, renewedAtMs = 0 } = report?.identity ?? {};
+  return { notBeforeMs: issuedAtMs, renewedAtMs };
+}
 
 /**
  * Returns the dates of each certificate that must keep working, by name: those of all members
@@ -67,10 +78,7 @@ export function listEssentialCertificates(
   // with unknown dates. The second loop fills in the known ones.
   for (const { nodeId } of nodes.flatMap(({ report }) => report?.peers ?? []))
     dates.set(nodeId, UNKNOWN_DATES);
-  for (const { id, report } of nodes) {
-    const { issuedAtMs = 0, renewedAtMs = 0 } = report?.identity ?? {};
-    dates.set(id, { notBeforeMs: issuedAtMs, renewedAtMs });
-  }
+  for (const { id, report } of nodes) dates.set(id, certificateDatesOf(report));
   if (identity !== undefined) {
     const { holder } = identity.identity;
     // The command may use another certificate of a member's name.

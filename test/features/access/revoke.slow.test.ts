@@ -1,5 +1,7 @@
 import { rmSync } from 'node:fs';
 import { expect, test } from 'vitest';
+import { checkLockouts } from '../../../cli/admin/access/lockouts.js';
+import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { kvctl, kvctlOk } from '../../support/kvctl.js';
@@ -78,6 +80,34 @@ test('a member cannot be revoked while the quorum needs it because another one i
     stderr: expect.stringContaining('without n2 and n3, the cluster would have no quorum'),
   });
   expect((await run('revoke n2')).code).toBe(0);
+});
+
+test.each(['waiting', 'refilling', 'read-only'] as const)(
+  'a member cannot be revoked while another one is %s',
+  async (state) => {
+    await using cluster = await InProcessCluster.start(3, { inMemory: true });
+    const { nodes } = await fetchClusterStatus(cluster.settings);
+    const replicas = nodes.map((node) =>
+      node.id === 'n2' ? { ...node, report: node.report && { ...node.report, state } } : node,
+    );
+    const revoke = (name: string) => () =>
+      checkLockouts(new Map(), new Map([[name, { state: 'revoked', atMs: 1 }]]), replicas, {});
+    expect(revoke('n3')).toThrow('without n2 and n3, the cluster would have no quorum');
+    expect(revoke('n2')).not.toThrow();
+  },
+);
+
+test('a member cannot be revoked while a readmitted one still has its old certificate', async () => {
+  await using cluster = await InProcessCluster.start(3, { tls: true });
+  const run = (words: string) =>
+    kvctl(`--identity ${cluster.fileOf('n1')} --timeout 20s ${words}`, {
+      endpoints: [cluster.node('n1').endpoint],
+    });
+  for (const command of ['revoke', 'readmit']) expect((await run(`${command} n2`)).code).toBe(0);
+  expect(await run('revoke n3 --dry-run')).toMatchObject({
+    code: 1,
+    stderr: expect.stringContaining('without n2 and n3, the cluster would have no quorum'),
+  });
 });
 
 test('role and doctor name the dated revocations, until they are permanent', async () => {
