@@ -41,10 +41,11 @@ const REJECTED_CERTIFICATES: Record<Revocation['state'], string> = {
   dated: 'valid earlier',
 };
 
+/** Scripts find the columns of `-o raw` by position, so new ones go at the end. */
 const REVOKED_COLUMNS: readonly Column<readonly [string, Revocation]>[] = [
   { title: 'NAME', cell: ([name]) => name },
-  { title: 'STATE', cell: ([, { state }]) => state },
   { title: 'AT', cell: ([, { atMs }]) => formatIsoTime(atMs) },
+  { title: 'STATE', cell: ([, { state }]) => state },
   { title: 'REJECTED CERTIFICATES', cell: ([, { state }]) => REJECTED_CERTIFICATES[state] },
 ];
 

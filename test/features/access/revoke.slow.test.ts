@@ -110,6 +110,15 @@ test('a member cannot be revoked while a readmitted one still has its old certif
   });
 });
 
+test('role -o raw has the time of a revocation in its second column', async () => {
+  await using cluster = await InProcessCluster.start(1, { tls: true });
+  await setAccess(cluster, { revoked: { shop: '2020-01-01T00:00:00Z' } });
+  const { stdout } = await kvctl(`--identity ${cluster.fileOf('n1')} role -o raw`, {
+    endpoints: cluster.endpoints,
+  });
+  expect(stdout).toMatch(/^shop\t2020-01-01T00:00:00\S*\tdated\t/m);
+});
+
 test('role and doctor name the dated revocations, until they are permanent', async () => {
   await using cluster = await InProcessCluster.start(1, { tls: true });
   const run = (words: string) =>
