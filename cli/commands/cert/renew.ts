@@ -72,7 +72,8 @@ Revoked names and nodes that are not members are skipped unless you name them. N
 restores the access of a revoked name: run \`kvctl readmit\` first.
 
 A new certificate starts now. If the revocations are unknown, as with --offline, it keeps the start
-of the old one instead, because a later start would escape a revocation made by release 0.11.0.`,
+of the old one instead, because a later start would escape a revocation that \`kvctl role\` shows
+as dated.`,
     )
     .action(async (names: string[], options: RenewOptions, command: KvCommand) => {
       if (names.length > 0 && (options.all ?? options.newCa)) {
