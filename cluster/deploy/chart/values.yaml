@@ -9,7 +9,8 @@ replicas: 3
 
 # Whether `helm install` creates a new, empty cluster if the namespace has no volume of a node.
 # Upgrades and `helm template` never do. Set it to false wherever a tool may repeat the install.
-init: true
+# The default is true, but there is none on a Kubernetes cluster that runs Flux.
+# init: true
 
 # Whether keys with the same text in braces, such as user/{42}/cart, share their replicas.
 # Recommended for new clusters. It cannot be changed after the installation.

@@ -455,6 +455,18 @@ test.concurrent('an install that waits for every resource, as Flux does, needs n
   }),
 );
 
+test.concurrent('where Flux runs, only an explicit `init` creates a cluster', () =>
+  inNamespace('flux', async (operator) => {
+    // Defining Flux's resources on the API server would affect the other tests.
+    const render = 'helm template quorate $CHART -n $NS --dry-run=server --set image=$IMAGE';
+    const withFlux = `${render} --api-versions helm.toolkit.fluxcd.io/v2`;
+    expect(await operator.run(render)).toContain('cluster init');
+    expect(await operator.fail(withFlux)).toContain('init must be set');
+    expect(await operator.run(`${withFlux} --set init=false`)).not.toContain('cluster init');
+    expect(await operator.run(`${withFlux} --set init=true`)).toContain('cluster init');
+  }),
+);
+
 test.concurrent('after all volumes are lost, no upgrade or reinstall creates a cluster', () =>
   inNamespace('lost', async (operator) => {
     await operator.follow(withFlags(guide('Install'), '--wait --timeout=170s'));
