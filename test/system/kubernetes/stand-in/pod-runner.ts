@@ -92,6 +92,9 @@ export class PodRunner {
     await this.#setStatus({ phase: 'Running', podIP: ip, podIPs: [{ ip }] });
     if (restartPolicy === 'Always')
       await Promise.all([this.#runProbes(main), this.#stopWhenDeleted(main)]);
+    else if (await Promise.race([this.#terminated.then(() => true), main.ended.then(() => false)]))
+      // A Job that is deleted before it completes may exit with any code.
+      return void (await main.stop('SIGTERM'));
     await main.result();
     for (const sidecar of sidecars) {
       await sidecar.stop('SIGTERM');
