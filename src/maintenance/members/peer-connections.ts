@@ -291,7 +291,7 @@ export class PeerConnections implements BackgroundComponent {
     // `release` closes the connection, and returns why it failed if that is known.
     throw createRefusedChangeError(
       `${node.id} at ${node.address} cannot join: ${release(peer) ?? 'it does not answer'}`,
-      'If it belongs to another cluster, leave it as it is, and check the address. A new node needs this release, a new folder, and --seeds.',
+      'If it belongs to another cluster, leave it as it is, and check the address. A new node needs this release, a new folder, and --seeds. If it is running, its log says what it waits for.',
     );
   }
 
