@@ -118,10 +118,15 @@ function writeCredentials(folder: string, address: string): string {
 }
 
 /** Defines a custom resource, without its schema. */
-async function addKind(api: Api, group: string, kind: string): Promise<void> {
+export async function addKind(
+  api: Api,
+  group: string,
+  kind: string,
+  version = 'v1',
+): Promise<void> {
   const plural = `${kind.toLowerCase()}s`;
   const openAPIV3Schema = { type: 'object', 'x-kubernetes-preserve-unknown-fields': true };
-  const versions = [{ name: 'v1', served: true, storage: true, schema: { openAPIV3Schema } }];
+  const versions = [{ name: version, served: true, storage: true, schema: { openAPIV3Schema } }];
   await api.send('POST', '/apis/apiextensions.k8s.io/v1/customresourcedefinitions', {
     metadata: { name: `${plural}.${group}` },
     spec: { group, scope: 'Namespaced', names: { kind, plural }, versions },

@@ -20,6 +20,7 @@ import type { Client } from '../hosts/client.js';
 import { shipped } from '../hosts/container.js';
 import { Network } from '../hosts/network.js';
 import { issueCertificates } from './certificates.js';
+import { addKind } from './control-plane.js';
 import { GatewayClient } from './gateway-client.js';
 import { Kubelets } from './kubelets/kubelets.js';
 import { Kubernetes } from './kubernetes.js';
@@ -455,18 +456,6 @@ test.concurrent('an install that waits for every resource, as Flux does, needs n
   }),
 );
 
-test.concurrent('where Flux runs, only an explicit `init` creates a cluster', () =>
-  inNamespace('flux', async (operator) => {
-    // Defining Flux's resources on the API server would affect the other tests.
-    const render = 'helm template quorate $CHART -n $NS --dry-run=server --set image=$IMAGE';
-    const withFlux = `${render} --api-versions helm.toolkit.fluxcd.io/v2`;
-    expect(await operator.run(render)).toContain('cluster init');
-    expect(await operator.fail(withFlux)).toContain('init must be set');
-    expect(await operator.run(`${withFlux} --set init=false`)).not.toContain('cluster init');
-    expect(await operator.run(`${withFlux} --set init=true`)).toContain('cluster init');
-  }),
-);
-
 test.concurrent('after all volumes are lost, no upgrade or reinstall creates a cluster', () =>
   inNamespace('lost', async (operator) => {
     await operator.follow(withFlags(guide('Install'), '--wait --timeout=170s'));
@@ -626,6 +615,24 @@ test.concurrent(
 
 // The remaining tests cordon or stop machines, so each runs alone.
 
+test('where Flux runs, only an explicit `init` creates a cluster', () =>
+  inNamespace('flux', async (operator) => {
+    const preview = 'helm install quorate $CHART -n $NS --dry-run=server --set image=$IMAGE';
+    await operator.run('kubectl create namespace $NS');
+    expect(await operator.run(preview)).toContain('kind: Job');
+
+    const definition = 'crd/helmreleases.helm.toolkit.fluxcd.io';
+    await addKind(kubernetes.api, 'helm.toolkit.fluxcd.io', 'HelmRelease', 'v2');
+    try {
+      await operator.run(`kubectl wait --for=condition=established ${definition}`);
+      expect(await operator.fail(preview)).toContain('init must be set');
+      expect(await operator.run(`${preview} --set init=false`)).not.toContain('kind: Job');
+      expect(await operator.run(`${preview} --set init=true`)).toContain('kind: Job');
+    } finally {
+      await operator.run(`kubectl delete ${definition}`);
+    }
+  }));
+
 test('two cells with key groups keep their settings, and shrink and grow by a cell under load', () =>
   inNamespace('cells', async (operator) => {
     const [prepare] = splitAt(guide('Install'), 'helm install');
@@ -657,6 +664,7 @@ test('two cells with key groups keep their settings, and shrink and grow by a ce
     // Two of the three free machines are in the east.
     await operator.run(`kubectl cordon m4 m6; kubectl uncordon ${SPARE_MACHINE}`);
     const podsBefore = operator.nodes.length;
+    await operator.run(`for n in 3 4 5; do ${KVCTL_IN_POD} readmit quorate-$n; done`);
     await operator.follow(splitAt(guide('Add a cell'), CHECK_ZONES)[0]);
     expect(operator.nodes).toHaveLength(podsBefore + 3);
     await expectTwoCells();
