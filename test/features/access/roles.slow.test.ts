@@ -103,6 +103,7 @@ describe('each method of the proto', () => {
     'Cluster/Verify': atLeast('admin'),
     'Cluster/CheckDisk': atLeast('admin'),
     'Cluster/Repair': atLeast('admin'),
+    'Cluster/Init': atLeast('admin'),
     'Cluster/Finalize': atLeast('admin'),
     'Cluster/ChangeMembers': atLeast('admin'),
     'Cluster/FollowChange': atLeast('admin'),
@@ -143,8 +144,10 @@ describe('each method of the proto', () => {
         return [role, code === status.OK ? 'ok' : metadata.get('quorate-code')[0]];
       });
       expect(ALLOWED).toHaveProperty([name]);
+      // The cluster exists already.
+      const allowed = name === 'Cluster/Init' ? 'REFUSED' : 'ok';
       expect(await Promise.all(results)).toEqual(
-        CALLERS.map((role) => [role, ALLOWED[name]?.includes(role) ? 'ok' : 'FORBIDDEN']),
+        CALLERS.map((role) => [role, ALLOWED[name]?.includes(role) ? allowed : 'FORBIDDEN']),
       );
     },
   );

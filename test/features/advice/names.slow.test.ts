@@ -112,7 +112,7 @@ test('the commands for a stream and a consumer touch no other stream or consumer
   await Promise.all(NEIGHBORS.map(consumeOnce));
   const others = await contentsOf(kv);
   await consumeOnce(NAME);
-  const [, read, , status, remove] = commandsUnder(
+  const [, read, , , , status, remove] = commandsUnder(
     'cli/README.md',
     'Monitor streams and consumers',
   ).map((command) => command.replace(/issue\/7|by-assignee/, NAME));

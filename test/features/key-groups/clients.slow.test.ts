@@ -1,14 +1,14 @@
 // Key groups on real node processes. All keys are in the group `{42}`, and `kv.preferenceOf` lists
 // the replicas of a key.
-import { rmSync } from 'node:fs';
-import { join } from 'node:path';
-import { expect, test, vi } from 'vitest';
+import { expect, onTestFinished, test, vi } from 'vitest';
 import { connect } from '../../../src/index.js';
 import { systemPorts } from '../../../src/io/ports/system-ports.js';
 import { call, UnaryCaller } from '../../../src/wire/client/unary-calls.js';
 import { KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { eventually } from '../../support/eventually.js';
 import { Gateway } from '../../support/gateway.js';
+import { startKvctl } from '../../support/kvctl.js';
+import { freePorts } from '../../support/ports.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 import { WatchRecorder } from '../watch/watch-recorder.js';
 
@@ -45,10 +45,20 @@ test('HTTP and gRPC clients can use a key group while the cell that does not sto
   expect((await page.finally(() => caller.close())).changes).toHaveLength(1);
 });
 
-test('watches continue when their cluster is recreated with key groups, and again without', async () => {
+test('watches continue when kvctl dev is restarted with key groups, and again without', async () => {
   using warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-  await using cluster = await ProcessCluster.start(1);
-  await using kv = await connect({ endpoints: cluster.endpoints, timeoutMs: TIMEOUT_MS });
+  const [port] = await freePorts(1);
+  let dev = startKvctl(`dev --port ${port}`);
+  const stopDev = async (): Promise<void> => {
+    dev.child.kill();
+    await dev.ended;
+  };
+  onTestFinished(stopDev);
+  await using kv = await connect({
+    endpoints: `127.0.0.1:${port}`,
+    timeoutMs: TIMEOUT_MS,
+    connectTimeoutMs: TIMEOUT_MS,
+  });
   const watches = [{ key: '{42}a' }, { prefix: '{42}' }].map(
     (range) => new WatchRecorder(kv.watch(range)),
   );
@@ -59,13 +69,10 @@ test('watches continue when their cluster is recreated with key groups, and agai
     );
   };
   await putAndSee('first');
-  const node = cluster.node();
-  for (const args of [[...node.args, '--key-groups'], node.args]) {
+  for (const flags of [['--key-groups'], []]) {
     const { id } = kv.cluster();
-    await node.stop();
-    rmSync(join(cluster.folder, node.id), { recursive: true });
-    node.args = args;
-    await cluster.launch();
+    await stopDev();
+    dev = startKvctl(['dev', '--port', `${port}`, ...flags]);
     await eventually('the client uses the new cluster', () => kv.cluster().id !== id);
     // The first value may arrive with the watch's new scan, and the second arrives with a poll.
     await putAndSee('scanned');

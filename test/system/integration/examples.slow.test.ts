@@ -67,16 +67,17 @@ describe('the examples of the SDK', () => {
       import { connect } from 'quorate';
       const root = await connect({ endpoints: '${cluster.endpoints.join(',')}' });
       const kv = root.namespace('modeling/');
+      await kv.put('user/7', '{"name":"Grace"}');
       ${[...guide.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code).join('')}
       await kv.putMany(Array.from({ length: 22 }, (_, n) => ['order/42/' + (10 + n), '']));
       const last = await listOrders('42', (await listOrders('42')).cursor);
       console.log(JSON.parse(residents[0]).city, ...last.page.map((e) => e.keyText), last.cursor);
-      console.log((await rawUsers.get('42')).plan);
+      console.log((await rawUsers.get('7')).fullName);
       await root.close();`;
     const printed = await run(process.execPath, ['--input-type=module', '--eval', program], {
       env: { ...process.env, NO_COLOR: '1' },
     });
-    expect(printed).toEqual({ stdout: 'true\nBern 11 10 undefined\nfree\n', stderr: '' });
+    expect(printed).toEqual({ stdout: 'true\nBern 11 10 undefined\nGrace\n', stderr: '' });
   });
 
   test('every TypeScript block of the SDK guide is a part of an example', () => {
