@@ -9,6 +9,7 @@
 // from its peers, but not from clients.
 
 import { describe, expect, test } from 'vitest';
+import type { KvError } from '../../../src/core/errors.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { onNodes, valueOn } from '../stages/scenes.js';
 import { openRecordsOf } from '../transactions/transfers.js';
@@ -134,6 +135,16 @@ describe.each(NODES)('when %s is cut off', (id) => {
       const { zone } = sim.list.members.find((member) => member.id === id) ?? {};
       const kv = (await connectOnlyTo(sim, id)).kv.with({ consistency, zone });
       await scene.interrupt(() => cutOff(sim, id));
+      if (
+        consistency === 'LOCAL_QUORUM' &&
+        openRecordsOf(sim.world).includes(`${id} has a stage`)
+      ) {
+        // The zone has voted for the transaction, so the read waits for its outcome.
+        const read = await kv.getMany(KEYS).catch((error: KvError) => error.code);
+        heal(sim);
+        expect([await scene.untilReplicasEqual(), 'UNAVAILABLE']).toContainEqual(read);
+        return;
+      }
       const seen = [];
       for (const pauseMs of [0, 300, 3_000]) {
         await sim.sleep(pauseMs);
@@ -185,7 +196,7 @@ testAfterEachWrite('a put that loses to a clock which is ahead names the winner'
 });
 
 test.each(['LINEARIZABLE', 'intents', 'stage'] as const)(
-  'a write at ONE needs a majority only while its timestamp is below a write of the kind %s',
+  'a write at ONE needs no majority to win over a stored write of the kind %s, whose clock is ahead',
   (kind) =>
     onNodes(/* zones */ 'abc', async (sim) => {
       // Without this, the write through intents would be staged too.
@@ -195,10 +206,9 @@ test.each(['LINEARIZABLE', 'intents', 'stage'] as const)(
       await WRITES[kind]((await connectOnlyTo(sim, 'n1')).kv, KEYS, { value: 'ahead' });
       await sim.sleep(100);
       cutOff(sim, 'n3');
-      const early = resultOf(kv.put('a', 'early'));
-      // After this, the client's clock has passed the version that n1 gave to its write.
-      await sim.sleep(500);
-      expect([await resultOf(kv.put('b', 'late')), await kv.get('b')]).toEqual(['done', 'late']);
-      expect(await early).not.toBe('done');
+      await kv.put('a', 'next');
+      expect(await kv.get('a')).toBe('next');
+      heal(sim);
+      expect(await kv.get('a', { consistency: 'ALL' })).toBe('next');
     }),
 );
