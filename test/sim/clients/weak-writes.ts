@@ -38,6 +38,10 @@ export class WeakWrites {
   readonly #writes = new Map<string, TimedWrite[]>();
   #count = 0;
 
+  get keys(): Iterable<string> {
+    return this.#writes.keys();
+  }
+
   async step(kv: Kv<string>, stream: Stream, time: { readonly nowMs: number }): Promise<void> {
     // The prefix `lin/` tells the checker that Paxos rounds write these keys.
     const key = `lin/weak${Math.floor(time.nowMs / KEY_MS)}`;

@@ -437,7 +437,7 @@ export class World {
       (key) => this.replicasOf(key).length > 1,
     );
     if (damaged.length > 0) return `damaged: ${damaged.join(' ')}`;
-    const keys = [...this.shape.keys, ...TRANSFER_KEYS, ...CALLBACK_KEYS];
+    const keys = [...this.shape.keys, ...TRANSFER_KEYS, ...CALLBACK_KEYS, ...this.weakWrites.keys];
     const [unequal] = checkEqual({ ...this.evidence(), keys });
     if (unequal !== undefined) return `${unequal.key}: ${unequal.problem}`;
     for (const { id, disk } of this.members.nodes) {
