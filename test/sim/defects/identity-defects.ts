@@ -8,7 +8,11 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     faults: ['other-cluster'],
     nodes: 3,
     node({ replica }) {
-      Object.defineProperty(replica.clusterIdentity, 'id', { get: () => 'one for all' });
+      const identity = replica.clusterIdentity;
+      // A node that has an identity from the start would refuse `cluster init`.
+      Object.defineProperty(identity, 'id', {
+        get: () => Reflect.get(Object.getPrototypeOf(identity), 'id', identity) && 'one for all',
+      });
       replica.registerHandler('introduce', async (request) =>
         replica.introductions.handleIntroduction(request),
       );
