@@ -13,7 +13,7 @@ import { CaFolder } from '../../../cli/commands/cert/ca-folder.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { connect } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
-import { kvctl } from '../../support/kvctl.js';
+import { kvctl, kvctlOk } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { NodeProcess } from '../../support/process-cluster.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -109,6 +109,7 @@ test.each([false, true])(
     const start = (id: string, data: string, places: number[]) =>
       launch(id, data, places, ...(tls ? ['--identity', join(ca, `${id}.pem`)] : []));
     const first = IDS.map((id) => start(id, 'original', ORIGINAL));
+    if (tls) await kvctlOk(`cluster init${admin}`, { endpoints: [addressOf(0)] });
     await untilKvctlSucceeds(0, `cluster zone n3 east${admin}`);
     await untilKvctlSucceeds(0, `put key original --consistency ALL${admin}`);
     await stop(...first);
