@@ -140,7 +140,7 @@ test('an admin cannot revoke its own name, and its next certificate needs a read
   await fails('admin', 'role', 7, 'admin was revoked');
   await succeeds('n1', 'readmit admin');
   await issueAgain();
-  expect(await succeeds('admin', 'role')).toMatch(/^admin +readmitted +\d{4}-/m);
+  expect(await succeeds('admin', 'role')).toMatch(/^admin +\d{4}-\S+ +readmitted/m);
 });
 
 test('a change names the node that has not applied it, and a dead node can be revoked', async () => {
