@@ -52,6 +52,29 @@ test('a snapshot is neither replaced by an older one nor ahead of the stream', a
   expect(await stream.loadSnapshot()).toEqual({ state: 'new', length: 2 });
 });
 
+test('saving the stored snapshot again writes nothing', async () => {
+  const stream = shared.kv.stream<number, string>('resaved');
+  await stream.append([1]);
+  const save = async (state: string) => {
+    await stream.saveSnapshot({ state, length: 1 });
+    return (await shared.kv.getEntry('stream/resaved/#snapshot/last'))?.version;
+  };
+  const first = await save('same');
+  expect(await save('same')).toEqual(first);
+  expect(await save('other')).not.toEqual(first);
+});
+
+test('of many concurrent snapshots, the longest stays, also while the stream is trimmed', async () => {
+  const stream = shared.kv.stream<number, number>('racing');
+  await stream.append(upTo(200));
+  const save = (length: number) => stream.saveSnapshot({ state: length, length });
+  await Promise.all([
+    ...upTo(200).map((n) => save(n + 1)),
+    ...upTo(5).map((n) => stream.trim({ before: n + 1 })),
+  ]);
+  expect(await stream.loadSnapshot()).toEqual({ state: 200, length: 200 });
+});
+
 test('a read never passes over a missing event', async () => {
   const stream = shared.kv.stream('gap');
   for (const n of upTo(3)) await stream.append([n]);

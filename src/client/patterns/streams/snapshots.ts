@@ -2,9 +2,17 @@
 // that checks the trim point, so neither can cross a trim or a deletion.
 
 import { invalidArgument } from '../../../core/errors.js';
+import type { ItemWrite } from '../../../core/transactions/transaction.js';
 import { checkInteger } from '../../api/checks.js';
+import { jsonCodec } from '../../api/codecs/codec.js';
 import type { StreamSnapshot } from '../../api/types/streams.js';
 import type { TransactionContext } from '../../api/types/transactions.js';
+import { viewOf } from '../../keys/view.js';
+import { expectVersion } from '../../requests/expect.js';
+import type { Guard } from '../../transactions/callback/pending-commit.js';
+import { updateKeys, type KeyValues } from '../../transactions/callback/update-keys.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
+import { enqueueAndRecover } from '../../transactions/lost-response.js';
 import { formatSortable } from '../pattern-context.js';
 import { SNAPSHOT_KEY, type CommitLog } from './commit-log.js';
 import { decodeCommit, encodeRedacted, type Commit } from './commit.js';
@@ -14,19 +22,47 @@ import { toTrimPoint, TRIM_POINT_KEY, type TrimPoint } from './trim-point.js';
 type Snapshot = StreamSnapshot<unknown>;
 type Transaction = TransactionContext<Uint8Array>;
 
-/** Stores `snapshot`, unless the stored one covers more events. */
+/**
+ * Stores `snapshot`, unless the stored one covers more events. The trim point is only a guard, so a
+ * call that changes nothing needs no commit.
+ */
 export async function saveSnapshot(unbounded: CommitLog, snapshot: Snapshot): Promise<void> {
   const log = await unbounded.withLatestWriteTime();
-  const last = await checkLength(log, snapshot);
-  await log.commits.transaction(async (tx) => {
-    const { trimPoint, stored } = await readState(log, tx);
+  const view = viewOf(log.keys);
+  const keys = [view.storedKey(SNAPSHOT_KEY)];
+  const put = putJson(snapshot);
+  for (;;) {
+    const [last, entry] = await Promise.all([
+      checkLength(log, snapshot),
+      log.trimPoints.getEntry(TRIM_POINT_KEY, { consistency: 'LINEARIZABLE' }),
+    ]);
+    const trimPoint = toTrimPoint(entry?.value);
     if (snapshot.length < trimPoint.first)
       throw createRemovedError('length', log.name, snapshot.length, trimPoint);
     // A mark without its trim point has just been purged.
     if (last?.isMark && trimPoint.oldest < last.end) throw log.createRecreatedError();
-    if (stored === undefined || stored.length <= snapshot.length)
-      replaceSnapshot(log, tx, trimPoint, stored, snapshot);
-  });
+    const isAwaited = snapshot.length >= (trimPoint.awaitsSnapshot ?? Infinity);
+    const allowTrims = isAwaited ? putJson({ ...trimPoint, awaitsSnapshot: undefined }) : undefined;
+    let hasTrimPointChanged = false;
+    const guard: Guard = {
+      item: log.item(TRIM_POINT_KEY, expectVersion(entry?.version), allowTrims),
+      onFailed: () => void (hasTrimPointChanged = true),
+    };
+    const change = ([stored]: KeyValues): ItemWrite[] => {
+      if (hasTrimPointChanged) return [];
+      if (stored === undefined) return [put];
+      if ((jsonCodec.decode(stored.value) as Snapshot).length > snapshot.length) return [];
+      return isAwaited || Buffer.compare(stored.value, put.value) !== 0 ? [put] : [];
+    };
+    await runLinearizable(view, {}, (retry) =>
+      updateKeys(retry, { keys, change, guard }, enqueueAndRecover),
+    );
+    if (!hasTrimPointChanged) return;
+  }
+}
+
+function putJson(value: Snapshot | TrimPoint) {
+  return { kind: 'put', value: jsonCodec.encode(value) } as const;
 }
 
 /**

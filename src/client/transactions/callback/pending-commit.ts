@@ -2,6 +2,7 @@
 // that commit: the versions that it must check, and the writes that it applies. Keys are identified
 // by *names*, which are their bytes as Latin-1 strings.
 
+import { isDeepStrictEqual } from 'node:util';
 import { NO_BYTES } from '../../../core/bytes.js';
 import type { RecordFields } from '../../../core/records/record.js';
 import { versionBelow, type Version } from '../../../core/records/version.js';
@@ -24,7 +25,7 @@ import { toVersionedValue, readRecord, readSnapshot, recordFingerprint } from '.
 export interface Guard {
   readonly item: TransactionItem;
   /** Reports the commit's request, so that a renewal of the lease can avoid conflicting with it. */
-  readonly onRequest: CommitListener;
+  readonly onRequest?: CommitListener;
   /** Called if the check fails, before the callback runs again. */
   readonly onFailed: () => void;
 }
@@ -138,8 +139,11 @@ export class PendingCommit {
    * Whether these effects can join the commit, within its size limits. Always true for an empty
    * commit, so that an oversized transaction is not postponed forever.
    */
-  canFit({ reads, writes, extraKeyCount, needsOneVersion }: CallbackEffects): boolean {
+  canFit({ reads, writes, guard, extraKeyCount, needsOneVersion }: CallbackEffects): boolean {
     if (this.#names.size === 0 && !this.hasWrites) return true;
+    // A commit names each key once.
+    const other = guard && this.#findGuardOf(guard.item.key);
+    if (other && !isDeepStrictEqual(other.item, guard.item)) return false;
     let bytes = 0;
     let keptWriteCount = 0;
     for (const [name, write] of this.#writes) {
@@ -231,7 +235,12 @@ export class PendingCommit {
       expect: this.#namesToCheck.has(name) ? expectVersion(this.#storedVersion(name)) : NO_BYTES,
       write: this.#writes.get(name),
     }));
-    return [...items, ...this.guards.map(({ item }) => item)];
+    const guards = this.guards.filter((guard) => guard === this.#findGuardOf(guard.item.key));
+    return [...items, ...guards.map(({ item }) => item)];
+  }
+
+  #findGuardOf(key: Uint8Array): Guard | undefined {
+    return this.guards.find(({ item }) => Buffer.compare(item.key, key) === 0);
   }
 
   /**

@@ -8,6 +8,7 @@
 // unfinished is retried in the next group. Keys are identified by *names*, which are their bytes as
 // Latin-1 strings.
 
+import { isDeepStrictEqual } from 'node:util';
 import { toLatin1 } from '../../../core/bytes.js';
 import type { KvError } from '../../../core/errors.js';
 import type { Version } from '../../../core/records/version.js';
@@ -241,14 +242,15 @@ async function commit(
   const { guards } = pending;
   const items = pending.buildItems();
   const outcome = await sendCoalescedCommit(group, writers, items, expansion, (...request) => {
-    for (const guard of guards) guard.onRequest(...request);
+    for (const guard of guards) guard.onRequest?.(...request);
   });
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const { isUpdate, run } = group.first.task;
   if (outcome.kind === 'committed')
     for (const call of calls) call.done({ version: outcome.version });
-  if (outcome.kind === 'check-failed') guards.find(({ item }) => item === outcome.item)?.onFailed();
+  if (outcome.kind === 'check-failed')
+    for (const guard of guards) if (isDeepStrictEqual(guard.item, outcome.item)) guard.onFailed();
   // Contention pauses are multiples of `attemptMs`. An aborted commit may have taken long because a
   // node failed, so it gets the ordinary backoff. So do updates, which need fewer commits with it.
   if (isUpdate && outcome.kind === 'committed') return;
