@@ -2,6 +2,7 @@
 // that checks the trim point, so neither can cross a trim or a deletion.
 
 import { invalidArgument } from '../../../core/errors.js';
+import type { Version } from '../../../core/records/version.js';
 import type { ItemWrite } from '../../../core/transactions/transaction.js';
 import { checkInteger } from '../../api/checks.js';
 import { jsonCodec } from '../../api/codecs/codec.js';
@@ -11,8 +12,8 @@ import { viewOf } from '../../keys/view.js';
 import { expectVersion } from '../../requests/expect.js';
 import type { Guard } from '../../transactions/callback/pending-commit.js';
 import { updateKeys, type KeyValues } from '../../transactions/callback/update-keys.js';
-import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
-import { enqueueAndRecover } from '../../transactions/lost-response.js';
+import { runLinearizable, type RetryContext } from '../../transactions/coalescing/retry-context.js';
+import { enqueueAndRecover, NotWrittenError } from '../../transactions/lost-response.js';
 import { formatSortable } from '../pattern-context.js';
 import { SNAPSHOT_KEY, type CommitLog } from './commit-log.js';
 import { decodeCommit, encodeRedacted, type Commit } from './commit.js';
@@ -22,42 +23,57 @@ import { toTrimPoint, TRIM_POINT_KEY, type TrimPoint } from './trim-point.js';
 type Snapshot = StreamSnapshot<unknown>;
 type Transaction = TransactionContext<Uint8Array>;
 
-/**
- * Stores `snapshot`, unless the stored one covers more events. The trim point is only a guard, so a
- * call that changes nothing needs no commit.
- */
+/** Stores `snapshot`, unless the stored one covers more events. */
 export async function saveSnapshot(unbounded: CommitLog, snapshot: Snapshot): Promise<void> {
   const log = await unbounded.withLatestWriteTime();
-  const view = viewOf(log.keys);
-  const keys = [view.storedKey(SNAPSHOT_KEY)];
+  const readTrimPoint = (timeoutMs?: number) =>
+    log.trimPoints.getEntry(TRIM_POINT_KEY, { consistency: 'LINEARIZABLE', timeoutMs });
+  const [last, firstEntry] = await Promise.all([checkLength(log, snapshot), readTrimPoint()]);
+  await runLinearizable(viewOf(log.keys), {}, async (retry) => {
+    for (let entry = firstEntry; ; entry = await readTrimPoint(Math.ceil(retry.nextTimeoutMs()))) {
+      const trimPoint = toTrimPoint(entry?.value);
+      if (snapshot.length < trimPoint.first)
+        throw createRemovedError('length', log.name, snapshot.length, trimPoint);
+      // A mark without its trim point has just been purged.
+      if (last?.isMark && trimPoint.oldest < last.end) throw log.createRecreatedError();
+      if (await trySave(retry, log, snapshot, trimPoint, entry?.version)) return;
+      await retry.backOff();
+    }
+  });
+}
+
+/**
+ * Returns false if the save must be repeated, as when the trim point no longer has `version`. That
+ * key is only a guard, so a call that changes nothing needs no commit.
+ */
+async function trySave(
+  retry: RetryContext,
+  log: CommitLog,
+  snapshot: Snapshot,
+  trimPoint: TrimPoint,
+  version: Version | undefined,
+): Promise<boolean> {
   const put = putJson(snapshot);
-  for (;;) {
-    const [last, entry] = await Promise.all([
-      checkLength(log, snapshot),
-      log.trimPoints.getEntry(TRIM_POINT_KEY, { consistency: 'LINEARIZABLE' }),
-    ]);
-    const trimPoint = toTrimPoint(entry?.value);
-    if (snapshot.length < trimPoint.first)
-      throw createRemovedError('length', log.name, snapshot.length, trimPoint);
-    // A mark without its trim point has just been purged.
-    if (last?.isMark && trimPoint.oldest < last.end) throw log.createRecreatedError();
-    const isAwaited = snapshot.length >= (trimPoint.awaitsSnapshot ?? Infinity);
-    const allowTrims = isAwaited ? putJson({ ...trimPoint, awaitsSnapshot: undefined }) : undefined;
-    let hasTrimPointChanged = false;
-    const guard: Guard = {
-      item: log.item(TRIM_POINT_KEY, expectVersion(entry?.version), allowTrims),
-      onFailed: () => void (hasTrimPointChanged = true),
-    };
-    const change = ([stored]: KeyValues): ItemWrite[] => {
-      if (hasTrimPointChanged) return [];
-      if (stored === undefined) return [put];
-      if ((jsonCodec.decode(stored.value) as Snapshot).length > snapshot.length) return [];
-      return isAwaited || Buffer.compare(stored.value, put.value) !== 0 ? [put] : [];
-    };
-    await runLinearizable(view, {}, (retry) =>
-      updateKeys(retry, { keys, change, guard }, enqueueAndRecover),
-    );
-    if (!hasTrimPointChanged) return;
+  const isAwaited = snapshot.length >= (trimPoint.awaitsSnapshot ?? Infinity);
+  const allowTrims = isAwaited ? putJson({ ...trimPoint, awaitsSnapshot: undefined }) : undefined;
+  let hasGuardFailed = false;
+  const guard: Guard = {
+    item: log.item(TRIM_POINT_KEY, expectVersion(version), allowTrims),
+    onFailed: () => void (hasGuardFailed = true),
+  };
+  const change = ([stored]: KeyValues): ItemWrite[] => {
+    if (hasGuardFailed) return [];
+    if (stored === undefined) return [put];
+    if ((jsonCodec.decode(stored.value) as Snapshot).length > snapshot.length) return [];
+    return isAwaited || Buffer.compare(stored.value, put.value) !== 0 ? [put] : [];
+  };
+  const keys = [viewOf(log.keys).storedKey(SNAPSHOT_KEY)];
+  try {
+    await updateKeys(retry, { keys, change, guard }, enqueueAndRecover);
+    return !hasGuardFailed;
+  } catch (error) {
+    if (error instanceof NotWrittenError && !retry.mustStop()) return false;
+    throw error;
   }
 }
 
