@@ -28,7 +28,9 @@ export async function saveSnapshot(unbounded: CommitLog, snapshot: Snapshot): Pr
   const log = await unbounded.withLatestWriteTime();
   const readTrimPoint = (timeoutMs?: number) =>
     log.trimPoints.getEntry(TRIM_POINT_KEY, { consistency: 'LINEARIZABLE', timeoutMs });
-  const [last, firstEntry] = await Promise.all([checkLength(log, snapshot), readTrimPoint()]);
+  const [last, concurrent] = await Promise.all([checkLength(log, snapshot), readTrimPoint()]);
+  // A mark must be compared with a trim point that was read after it.
+  const firstEntry = last?.isMark ? await readTrimPoint() : concurrent;
   await runLinearizable(viewOf(log.keys), {}, async (retry) => {
     for (let entry = firstEntry; ; entry = await readTrimPoint(Math.ceil(retry.nextTimeoutMs()))) {
       const trimPoint = toTrimPoint(entry?.value);
