@@ -7,9 +7,10 @@ imagePullSecrets: []
 # The number of pods. Changing it does not change the cluster's membership: follow the runbooks.
 replicas: 3
 
-# Whether `helm install` creates a new, empty cluster if the namespace has no volume of a node.
-# Upgrades and `helm template` never do. Set it to false wherever a tool may repeat the install.
-# The default is true, but there is none on a Kubernetes cluster that runs Flux.
+# Whether `helm install` runs `kvctl cluster init`, which creates a new, empty cluster. It does so
+# only if the namespace has no node's volume. Upgrades and `helm template` never run it.
+# The default is true. Set it to false if a tool may repeat the install.
+# Flux is such a tool, so where Flux runs, a first install fails until you set this value.
 # init: true
 
 # Whether keys with the same text in braces, such as user/{42}/cart, share their replicas.

@@ -1,6 +1,6 @@
 // An *update* is a transaction whose keys are known in advance, and whose callback is synchronous:
-// `kv.atomic` on several keys, or a step of a saga. It needs no first run to find its keys, so it
-// joins their queues at once, and shared-commit.ts runs it in its turn.
+// `kv.atomic` on several keys, a step of a saga, or `stream.saveSnapshot`. It needs no first run to
+// find its keys, so it joins their queues at once, and shared-commit.ts runs it in its turn.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import type { Version } from '../../../core/records/version.js';
