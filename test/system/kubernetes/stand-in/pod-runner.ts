@@ -134,10 +134,14 @@ export class PodRunner {
     // Removing the host kills the hook and the container.
     const deadline = setTimeout(() => void this.host.remove(), graceSeconds * 1_000).unref();
     const hook = this.#spec.lifecycle?.preStop.exec.command;
-    // A hook ends with its container.
-    if (hook) await Promise.race([this.#exec(hook).result(), main.ended]);
-    await main.stop('SIGTERM');
-    clearTimeout(deadline);
+    try {
+      // A hook ends with its container.
+      if (hook) await Promise.race([this.#exec(hook).result(), main.ended]);
+    } finally {
+      // A kubelet stops the container gracefully after a failed hook too.
+      await main.stop('SIGTERM');
+      clearTimeout(deadline);
+    }
   }
 
   async #waitForStartup(program: Program, spec: ContainerSpec): Promise<void> {
