@@ -3,7 +3,7 @@
 // by *names*, which are their bytes as Latin-1 strings.
 
 import { isDeepStrictEqual } from 'node:util';
-import { NO_BYTES } from '../../../core/bytes.js';
+import { NO_BYTES, toLatin1 } from '../../../core/bytes.js';
 import type { RecordFields } from '../../../core/records/record.js';
 import { versionBelow, type Version } from '../../../core/records/version.js';
 import {
@@ -44,8 +44,9 @@ export interface CallbackEffects {
   readonly writes: ReadonlyMap<string, ItemWrite>;
   /** The queue jobs and stream appends. */
   readonly inserts: readonly PatternInsert[];
+  /** Committed only if `hasWrites`. Equal guards of several runs count as one key. */
   readonly guard?: Guard | undefined;
-  /** The number of keys that `inserts` and `guard` may use. */
+  /** The number of keys that `inserts` may use. */
   readonly extraKeyCount: number;
   /** Whether `writes` or `inserts` has an entry. */
   readonly hasWrites: boolean;
@@ -71,6 +72,8 @@ export class PendingCommit {
   readonly #writes = new Map<string, ItemWrite>();
   /** The keys that are checked or written. */
   readonly #names = new Set<string>();
+  /** The items of `guards`, one for each key. */
+  readonly #guardItems = new Map<string, TransactionItem>();
   /** The *writers* are the runs with writes, numbered from 1. This has each key's last writer. */
   readonly #lastWriters = new Map<string, number>();
   #writerCount = 0;
@@ -139,11 +142,13 @@ export class PendingCommit {
    * Whether these effects can join the commit, within its size limits. Always true for an empty
    * commit, so that an oversized transaction is not postponed forever.
    */
-  canFit({ reads, writes, guard, extraKeyCount, needsOneVersion }: CallbackEffects): boolean {
+  canFit(run: CallbackEffects): boolean {
+    const { reads, writes, extraKeyCount, needsOneVersion } = run;
     if (this.#names.size === 0 && !this.hasWrites) return true;
     // A commit names each key once.
-    const other = guard && this.#findGuardOf(guard.item.key);
-    if (other && !isDeepStrictEqual(other.item, guard.item)) return false;
+    const guarded = run.hasWrites ? run.guard?.item : undefined;
+    const other = guarded && this.#guardItems.get(toLatin1(guarded.key));
+    if (other && !isDeepStrictEqual(other, guarded)) return false;
     let bytes = 0;
     let keptWriteCount = 0;
     for (const [name, write] of this.#writes) {
@@ -156,7 +161,8 @@ export class PendingCommit {
     const writesSameKeys = keptWriteCount === 0 && writes.size === this.#writes.size;
     if ((needsOneVersion || this.#needsOneVersion) && writes.size > 0 && !writesSameKeys)
       return false;
-    let keyCount = this.#names.size + this.#extraKeyCount + extraKeyCount;
+    let keyCount = this.#names.size + this.#guardItems.size + this.#extraKeyCount + extraKeyCount;
+    if (guarded && !other) keyCount++;
     for (const name of reads.keys()) if (!this.#names.has(name)) keyCount++;
     for (const [name, write] of writes) {
       bytes += sizeOf(write);
@@ -193,7 +199,10 @@ export class PendingCommit {
       this.#lastWriters.set(name, this.#writerCount);
     }
     this.inserts.push(...inserts);
-    if (guard) this.guards.push(guard);
+    if (guard) {
+      this.guards.push(guard);
+      this.#guardItems.set(toLatin1(guard.item.key), guard.item);
+    }
     this.#extraKeyCount += run.extraKeyCount;
     this.#needsOneVersion ||= run.needsOneVersion === true;
   }
@@ -235,12 +244,7 @@ export class PendingCommit {
       expect: this.#namesToCheck.has(name) ? expectVersion(this.#storedVersion(name)) : NO_BYTES,
       write: this.#writes.get(name),
     }));
-    const guards = this.guards.filter((guard) => guard === this.#findGuardOf(guard.item.key));
-    return [...items, ...guards.map(({ item }) => item)];
-  }
-
-  #findGuardOf(key: Uint8Array): Guard | undefined {
-    return this.guards.find(({ item }) => Buffer.compare(item.key, key) === 0);
+    return [...items, ...this.#guardItems.values()];
   }
 
   /**

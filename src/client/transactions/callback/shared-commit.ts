@@ -69,7 +69,7 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, CallResult> = {
   // Returns the test of whether one more transaction may join the group. It keeps a running count
   // of the keys, which must stay within the limit for one commit.
   createJoinPredicate(first) {
-    const reads = new Set<string>();
+    const sharedNames = new Set<string>();
     let unsharedKeyCount = 0;
     let needsOneVersion = false;
     const fits = ({ run, isUpdate }: QueuedTransaction): boolean => {
@@ -80,14 +80,15 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, CallResult> = {
       for (const name of run.reads.keys()) {
         // A transaction with other keys would most likely not pass `canFit`, so do not read them.
         if (needsOneVersion && !first.run.reads.has(name)) return false;
-        reads.add(name);
+        sharedNames.add(name);
       }
+      if (run.guard) sharedNames.add(toLatin1(run.guard.item.key));
       // Count a write-only key once for each transaction, even if they name the same key. The name
       // of a write-only key is often computed from a read, as with a sequence number, and so will
       // differ after a rerun.
       for (const name of run.writes.keys()) if (!run.reads.has(name)) unsharedKeyCount++;
       unsharedKeyCount += run.extraKeyCount;
-      return reads.size + unsharedKeyCount <= MAX_TRANSACTION_KEYS;
+      return sharedNames.size + unsharedKeyCount <= MAX_TRANSACTION_KEYS;
     };
     // The first transaction always joins, so the result is ignored.
     fits(first);

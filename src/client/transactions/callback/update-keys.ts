@@ -50,9 +50,9 @@ export async function updateKeys(
       writes,
       hasWrites,
       inserts: hasWrites ? inserts : [],
-      guard: hasWrites ? guard : undefined,
+      guard,
       // Assume the worst case: a job with an id takes two keys.
-      extraKeyCount: 2 * inserts.length + (guard ? 1 : 0),
+      extraKeyCount: 2 * inserts.length,
       needsOneVersion,
       // `change` may depend on more than the values, for example on a guard that has failed.
       mustRerun: true,

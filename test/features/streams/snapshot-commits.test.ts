@@ -1,7 +1,9 @@
-// `saveSnapshot` starts over if its commit meets another trim point, or was lost on its way.
+// The commits of `saveSnapshot`. Concurrent saves share one, and a save starts over if the stream's
+// trim point has changed or its commit was lost.
 
 import { expect, test } from 'vitest';
 import { buildFailureResponse } from '../../../src/coordinator/responses.js';
+import { upTo } from '../../support/shared-store.js';
 import { startClient } from '../apps/sim-client.js';
 import {
   appendCommits,
@@ -11,6 +13,28 @@ import {
   withThreeNodes,
   writesKey,
 } from './helpers.js';
+
+test('saves that wait for the same stream share one commit, however many they are', () =>
+  withThreeNodes(async (kv, sim) => {
+    await appendCommits(kv.stream('s'), 200);
+    const commits = new Set<Uint8Array>();
+    let isHeld = true;
+    const slow = await startClient(sim, 'saver', (call, link) => {
+      if (!writesKey(call, '#snapshot')) return link.send(call);
+      commits.add(call.record);
+      void sim.until(() => !isHeld).then(() => link.send(call));
+    });
+    const save = (length: number) => slow.kv.stream('s').saveSnapshot({ state: length, length });
+    const first = save(0);
+    await sim.until(() => commits.size > 0);
+    const others = upTo(200).map((n) => save(n + 1));
+    // In virtual time, this lets all of them finish their reads.
+    await sim.sleep(500);
+    isHeld = false;
+    await Promise.all([first, ...others]);
+    expect(commits.size).toBe(2);
+    expect(await kv.stream('s').loadSnapshot()).toEqual({ state: 200, length: 200 });
+  }));
 
 test('the snapshot of a deleted stream is not saved for the stream that follows its purge', () =>
   withThreeNodes(async (kv, sim) => {
