@@ -2,6 +2,7 @@
 import '../io/node-globals.cjs';
 import { invalidArgument } from '../core/errors.js';
 import { detachedPorts } from '../io/ports/detached-ports.js';
+import { getProcessName } from '../io/process-name.js';
 import { createGrpcLinker } from '../wire/links/node-link.js';
 import { parseMemberEndpoints } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
@@ -84,7 +85,8 @@ function createSystemPorts({
 }: Pick<ClientOptions, 'identity'>): [ClientPorts, string | undefined] {
   const source = loadIdentity(identity ?? process.env['QUORATE_IDENTITY'] ?? '');
   const linker = createGrpcLinker({ ...detachedPorts, tls: source && { identity: source } });
-  return [{ ...detachedPorts, linker }, source && parseMemberEndpoints(source.identity)];
+  const ports = { ...detachedPorts, linker, processName: getProcessName() };
+  return [ports, source && parseMemberEndpoints(source.identity)];
 }
 
 function loadIdentity(pathOrPem: unknown): IdentitySource | undefined {

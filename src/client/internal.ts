@@ -28,8 +28,9 @@ export {
   DEFAULT_RETRIES,
   MAX_BACKOFF_MS,
   MAX_JOB_LEASE_MS,
+  MAX_WORKER_NAME_BYTES,
   MIN_JOB_LEASE_MS,
-} from './patterns/queues/job-claim.js';
+} from './patterns/queues/job-terms.js';
 export { claimJob } from './patterns/queues/job-dispatcher.js';
 export { BOOKKEEPING_BYTES } from './patterns/queues/job-record.js';
 export { getQueueAdmin } from './patterns/queues/queue.js';

@@ -16,6 +16,7 @@ import type { Linker } from '../io/messages/link.js';
 import type { Log } from '../io/ports/log.js';
 import { systemRandom } from '../io/ports/random.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
+import { getProcessName } from '../io/process-name.js';
 import { createGrpcLinker } from '../wire/links/node-link.js';
 import { TestNode } from './test-node.js';
 import { checkOptions, checkStrict, DEFAULTS, listOptions } from '../client/api/unknown-options.js';
@@ -168,7 +169,7 @@ class InMemoryTestStore implements TestStore {
         grpcLinker.open(endpoints.includes(to) ? to : this.#unreachableAddress, ...rest),
     };
     const options = { ...otherOptions, endpoints, connectTimeoutMs: READY_TIMEOUT_MS };
-    const kv = await connectThrough(options, { ...system, linker });
+    const kv = await connectThrough(options, { ...system, linker, processName: getProcessName() });
     this.#connections.push(kv);
     return kv;
   }

@@ -18,7 +18,7 @@ const GRPC = /^(@grpc\/|protobufjs|grpc-health-check(\/|$)|@protobufjs\/)/;
 const NO_GRPC = /^(?!@grpc\/|protobufjs|grpc-health-check|@protobufjs\/)/;
 const ANY = /^/;
 
-const SDK_PACKAGES = /^node:(async_hooks|buffer|crypto|util)$/;
+const SDK_PACKAGES = /^(node:(async_hooks|buffer|crypto|util)|croner)$/;
 /** The layers of the SDK, lowest first. Each may import those before it. The last two are files. */
 const SDK_LAYERS = [
   'api/',

@@ -104,7 +104,7 @@ Examples:
   );
   const remove = createDeadLetterCommand(
     { name: 'remove', verb: 'removed', description: 'delete dead letters permanently' },
-    async (queue, id) => (await loadAdmin(queue)).removeDeadLetter(id),
+    async (queue, id) => (await loadAdmin(queue)).remove(id, 'dead letter'),
   );
   const command = new KvCommand('queue', 'inspect job queues, and retry or remove dead letters');
   return command.addCommand(status).addCommand(dead).addCommand(retry).addCommand(remove);

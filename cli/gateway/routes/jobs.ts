@@ -117,6 +117,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
           waitMs,
           retries,
           backoffMs,
+          worker: 'http',
           signal: eitherSignal(signal, superseded),
           // Reserves memory for the response first, so that an overloaded gateway claims no job.
           reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
@@ -127,7 +128,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
         mayWait: waitMs > 0,
         take,
         handleOf: ({ receipt }) => formatReceipt(receipt),
-        giveBack: ({ receipt }) => new RemoteJob(keys, receipt).giveBack(),
+        giveBack: ({ receipt }) => new RemoteJob(keys, receipt).finish({ delayMs: 0 }),
         async resume(text) {
           const receipt = parseReceipt(text);
           const claimed = receipt && (await new RemoteJob(keys, receipt).resume(leaseMs));
@@ -162,8 +163,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       const { receipt, lease: leaseMs = receipt.leaseMs } = parameters;
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
       const marker = markerOf(kv, parameters, call);
-      const state = await (marker?.transact((tx) => job.renewIn(tx, leaseMs)) ??
-        job.renew(leaseMs));
+      const state = await (marker?.transact((tx) => job.renew(leaseMs, tx)) ?? job.renew(leaseMs));
       // `leaseMs` must be true for a repeat too.
       const isHeld = marker?.isReplayed ? await job.resume(leaseMs) : state;
       if (isHeld !== undefined) return { leaseMs };
@@ -188,7 +188,8 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
       const { receipt, error } = parameters;
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
       const marker = markerOf(kv, parameters, call);
-      const state = await (marker?.transact((tx) => job.finishIn(tx, error)) ?? job.finish(error));
+      const state = await (marker?.transact((tx) => job.finish({ error }, tx)) ??
+        job.finish({ error }));
       if (state !== undefined) return { state };
       throw staleReceiptError(parameters.name);
     },

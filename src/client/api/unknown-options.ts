@@ -56,9 +56,16 @@ const FOREIGN_NAMES: readonly (readonly [ours: string, theirs: string])[] = [
   ['keysOnly', 'keys values'],
   ['consistency', 'level consistencylevel serializable sync'],
   ['expected expect', 'expectedversion expectedrevision streamstate version versionstamp if'],
-  ['id', 'jobid eventid idempotencykey'],
+  ['id', 'jobid eventid idempotencykey jobkey deduplication debounce'],
+  ['replace', 'jobkeymode override'],
+  ['cron', 'repeat every pattern schedule'],
+  ['timeZone', 'tz'],
+  ['runAt', 'runatms timestamp at date'],
+  ['state', 'status type types'],
   ['retries', 'attempts maxattempts maxretries retry'],
-  ['backoffMs', 'backoffschedule retrydelay'],
+  ['backoffMs', 'backoffschedule retrydelay backoffstrategy settings'],
+  ['leaseMs', 'stalledinterval lockrenewtime'],
+  ['retries', 'maxstalledcount'],
   ['undo', 'compensate compensation rollback revert cancel'],
   ['run', 'do action execute invoke handler'],
   ['endpoints', 'host hosts port url urls address nodes servers'],
@@ -74,7 +81,13 @@ const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
   ['Only put, delete and cas can be retried with a version. Use kv.outcome instead.', 'version'],
   ['To keep an expiry, use kv.atomic.', 'keepttl'],
-  ['Retries are options of queue.work: retries and backoffMs.', 'attempts backoff'],
+  ['Retries are options of queue.work: retries and backoffMs.', 'attempts maxattempts backoff'],
+  ['Jobs have no priorities. Give urgent jobs a queue of their own.', 'priority lifo'],
+  ['A job is deleted when it succeeds. To keep its ID, use keepIdMs.', 'removeoncomplete'],
+  ['A dead letter stays until you call queue.retry or queue.remove.', 'removeonfail'],
+  ['To slow down, lower concurrency, or throw a DelayedError from the handler.', 'limiter'],
+  ['To run jobs in sequence, add the next one in the handler, or use kv.saga.', 'parent children'],
+  ['Put the options beside data, as in { data, id, delayMs }.', 'opts'],
   ['Use kv.namespace(prefix).', 'prefix keyprefix namespace db'],
   ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],
 ];
@@ -169,7 +182,7 @@ function isRecord(value: unknown): value is Record<string, unknown> {
 
 function formatUsage(method: string, knownNames: OptionNames): string {
   if (method === 'queue.add')
-    return 'Call add(data, { delayMs, id, keepIdMs }): a job has no name.';
+    return `Call add(data, { ${[...knownNames].join(', ')} }): a job has no name.`;
   if (knownNames.size === 0) return `${method} takes no options.`;
   // `lockAge` is an internal option, so it is not advertised.
   return `${method} takes { ${[...knownNames].filter((name) => name !== 'lockAge').join(', ')} }.`;

@@ -40,6 +40,8 @@ import type { Tracing } from './tracing.js';
 /** The SDK's access to time, randomness and the network. Simulations pass their own. */
 export interface ClientPorts extends Omit<SystemPorts, 'log'> {
   readonly linker: Linker;
+  /** Default: `simulated`. */
+  readonly processName?: string;
 }
 
 interface RequestListener {
@@ -68,6 +70,8 @@ export class Connection {
   readonly longPolls: LongPolls;
   readonly lagging: LaggingNodes;
   readonly timers: Timers;
+  /** The default name of this connection's queue workers. */
+  readonly processName: string;
   /** A monotonic clock that also counts the time for which the machine slept, for leases. */
   readonly sleepClock: SleepClock;
   /**
@@ -109,6 +113,7 @@ export class Connection {
     readonly tracing?: Tracing,
   ) {
     this.timers = ports.timers;
+    this.processName = ports.processName ?? 'simulated';
     this.sleepClock = new SleepClock(ports.clock, ports.timers);
     this.deadlines = createDeadlineTimers(ports.timers, ports.clock);
     this.lagging = new LaggingNodes(this, (node) => this.longPolls.abandon(node));

@@ -22,6 +22,8 @@ export interface PatternInsert {
    * key queue of this name.
    */
   readonly conflictsOn: string | undefined;
+  /** The most keys that it adds to a commit. */
+  readonly keyCount: number;
   /** The length that the application expects the stream to have. */
   readonly expected?: number | undefined;
   /**

@@ -19,13 +19,17 @@ function withOneNode(body: (kv: Kv<string>, sim: SimCluster) => Promise<void>): 
 
 const never = () => new Promise<void>(() => {});
 
-/** Adds the jobs to the queue `q`, and kills a worker that holds them with leases of 500 ms. */
-async function crashWhileRunning(sim: SimCluster, jobs: readonly string[]): Promise<void> {
-  const { kv, process } = await startClient(sim, 'crashing');
+/** Adds jobs to the queue `q`, and kills a worker that holds `count` jobs with leases of 500 ms. */
+async function crashWhileRunning(
+  sim: SimCluster,
+  jobs: readonly string[],
+  count = jobs.length,
+): Promise<void> {
+  const { kv, process } = await startClient(sim, `crashing${jobs.length}`);
   for (const job of jobs) await kv.queue('q').add(job);
   let begun = 0;
-  kv.queue('q').work(() => (begun++, never()), { concurrency: jobs.length, leaseMs: 500 });
-  await sim.until(() => begun === jobs.length);
+  kv.queue('q').work(() => (begun++, never()), { concurrency: count, leaseMs: 500 });
+  await sim.until(() => begun === count);
   process.kill(/* lostInFlight */ false);
 }
 
@@ -135,10 +139,20 @@ test('a step of a saga is not done if it returns because its signal has fired', 
   }));
 
 describe('the jobs of a worker that has died', () => {
-  test.each([1, 200])('run one at a time, and do not hold up %i other jobs', (others) =>
+  test('run side by side', () =>
     withOneNode(async (kv, sim) => {
-      // The three jobs of the dead worker take 2 s each, and new jobs take no time.
+      await crashWhileRunning(sim, upTo(20).map(String));
+      await sim.sleep(600);
+      let done = 0;
+      kv.queue('q').work(() => sim.sleep(1_000).then(() => done++), { concurrency: 20 });
+      expect(await sim.until(() => done === 20)).toBeLessThan(1_200);
+    }));
+
+  test.each([1, 200])('take turns after a second crash, beside %i other jobs', (others) =>
+    withOneNode(async (kv, sim) => {
+      // The three jobs of the dead workers take 2 s each, and new jobs take no time.
       await crashWhileRunning(sim, ['a', 'b', 'c']);
+      await crashWhileRunning(sim, [], 3);
       await sim.sleep(600);
       const queue = kv.queue<string>('q');
       await Promise.all(upTo(others).map(() => queue.add('new')));
@@ -186,7 +200,9 @@ test('tryAdd returns whether it has added the job, and the state of the job with
     await sim.until(() => runs.length === 1);
     expect(await queue.tryAdd('b', { id })).toEqual({ id, added: false, state: 'running' });
     await sim.sleep(300);
-    expect(await queue.tryAdd('c', { id })).toEqual({ id, added: false, state: 'dead' });
+    // The job has become a dead letter, which a new job replaces.
+    const again = await queue.tryAdd('c', { id, delayMs: 1_000 });
+    expect(again).toEqual({ id, added: true, state: 'delayed' });
     await queue.remove(id);
     // The first call adds the job, and the second finds it.
     for (const added of [true, false]) {

@@ -100,7 +100,7 @@ describe('an idle worker does not scan', () => {
 
   test('while a new job is delayed or waits for its retry, and starts it on time', () =>
     withObservedWorker(async (worker, kv, sim) => {
-      await worker.work(() => Promise.reject(new Error('later')), { backoffMs: 15_000 });
+      await worker.work(() => Promise.reject(new Error('later')), { backoffMs: () => 15_000 });
       await kv.queue('q').add('delayed', { delayMs: 10_000 });
       // The job is due in 10 s, so count scans until 1.1 s before then. It may start 50 ms late.
       expect(await worker.scansDuring(8_900)).toBe(0);

@@ -8,7 +8,7 @@ import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
 import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
 import type { Kv } from '../../../src/index.js';
 import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
-import { startClient, type Client, NO_RESERVATION } from './sim-client.js';
+import { startClient, type Client, REMOTE_WORKER } from './sim-client.js';
 
 type Work = (signal: AbortSignal) => Promise<unknown>;
 
@@ -54,7 +54,7 @@ const PATTERNS = {
       const stopping = new AbortController();
       const terms = { leaseMs: LEASE_MS, retries: 3, backoffMs: 0, waitMs: 60_000 };
       const run = async () => {
-        const job = await claimJob(keys, { ...terms, ...NO_RESERVATION, signal: stopping.signal });
+        const job = await claimJob(keys, { ...terms, ...REMOTE_WORKER, signal: stopping.signal });
         if (job === undefined) return;
         await work(new AbortController().signal);
         await new RemoteJob(keys, job.receipt).finish();

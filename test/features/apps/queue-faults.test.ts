@@ -97,17 +97,21 @@ test.each([30_000, 1_000])(
     }),
 );
 
-test.each(['q', 'other'])(
-  'a job that crashes its process does not use up the attempts of the jobs in queue %s',
-  (name) =>
+test.each([
+  ['q', 1],
+  ['q', 3],
+  ['other', 1],
+  ['other', 3],
+])(
+  'a job that crashes its process does not use up the attempts of the jobs in queue %s, with %i retries',
+  (name, retries) =>
     withOneNode(async (kv, sim) => {
       await kv.queue('q').add('crash');
       for (const n of upTo(3)) await kv.queue(name).add(`${n}`);
       const done: string[] = [];
       // Each process replaces the one before. The job `crash` kills its process while the other
-      // jobs are still running. With `retries: 1`, a second shared crash would make them dead
-      // letters.
-      for (const processNumber of upTo(4)) {
+      // jobs are still running. If they shared all its crashes, they would become dead letters too.
+      for (const processNumber of upTo(retries + 3)) {
         const client = await startClient(sim, `life${processNumber}`);
         const handler = async (data: string): Promise<void> => {
           await sim.sleep(data === 'crash' ? 100 : 200);
@@ -115,9 +119,7 @@ test.each(['q', 'other'])(
           else if (client.process.alive) done.push(data);
         };
         for (const one of new Set(['q', name]))
-          client.kv
-            .queue<string>(one)
-            .work(handler, { concurrency: 4, retries: 1, leaseMs: 1_000 });
+          client.kv.queue<string>(one).work(handler, { concurrency: 4, retries, leaseMs: 1_000 });
         await sim.sleep(AMPLE_MS);
       }
       expect(done.toSorted()).toEqual(['0', '1', '2']);
@@ -283,8 +285,6 @@ test('adding the same id again makes no new job until the first has succeeded or
     };
     queue.work(handler, { retries: 0 });
     await sim.sleep(500);
-    // The job has failed, and its dead letter still holds the id, so this adds nothing.
-    await queue.add('beside its dead letter', { id });
     expect(await all(queue.deadLetters())).toMatchObject([{ id }]);
     expect(await queue.retry(id)).toBe(id);
     await sim.sleep(500);

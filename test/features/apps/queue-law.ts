@@ -8,7 +8,7 @@ import type { Violation } from '../../sim/check/evidence.js';
 import { createStream } from '../../sim/world/seed.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { startClient, injectRandomFault, type Client, NO_RESERVATION } from './sim-client.js';
+import { startClient, injectRandomFault, type Client, REMOTE_WORKER } from './sim-client.js';
 
 export interface QueueRun {
   readonly seed: number;
@@ -44,12 +44,12 @@ async function workRemotely(
   const { keys } = getQueueAdmin(kv.queue('q'));
   const { signal } = new AbortController();
   const step = async (): Promise<void> => {
-    const claimed = await claimJob(keys, { ...terms, ...NO_RESERVATION, waitMs: 20_000, signal });
+    const claimed = await claimJob(keys, { ...terms, ...REMOTE_WORKER, waitMs: 20_000, signal });
     if (claimed === undefined) return;
     const job = new RemoteJob(keys, claimed.receipt);
     await handler(claimed.data as number).then(
       () => job.finish(),
-      () => job.finish('always'),
+      () => job.finish({ error: 'always' }),
     );
   };
   const pause = () => new Promise<void>((resolve) => void process.timers.after(100, resolve));

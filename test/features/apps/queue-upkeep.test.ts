@@ -31,7 +31,7 @@ test("a job's id stays taken for keepIdMs after the job succeeds, even if it was
     await untilIdle(sim, queue);
     // A dead letter holds its id for longer than keepIdMs.
     await sim.sleep(4_000);
-    expect(await add()).toMatchObject({ added: false, state: 'dead' });
+    expect(await queue.get('night')).toMatchObject({ state: 'dead' });
     await queue.retry('night');
     await untilIdle(sim, queue);
     // 2 s after the success, the id is still taken. After 3.5 s, no key is left.

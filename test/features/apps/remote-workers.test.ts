@@ -4,29 +4,27 @@
 //
 // `claim` waits up to `waitMs` for a job, and resolves to undefined if there is none. A claimed job
 // comes with a `receipt`, which identifies the claim. `RemoteJob.finish()` completes the job, and
-// `finish(error)` fails the attempt. Both resolve to the job's new state, or to undefined if the
-// claim is no longer held. With `NO_RESERVATION`, the caller reserves no memory for the data.
+// `finish({ error })` fails the attempt. Both resolve to the job's new state, or to undefined if the
+// claim is no longer held. With `REMOTE_WORKER`, the caller reserves no memory for the data.
 
 import { expect, test, vi } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import { getWatchRegistry } from '../../../src/client/keys/watch/watch-registry.js';
-import {
-  claimJob,
-  type ClaimedJob,
-  type ClaimOptions,
-} from '../../../src/client/patterns/queues/job-dispatcher.js';
+import { claimJob, type ClaimOptions } from '../../../src/client/patterns/queues/job-dispatcher.js';
 import { getQueueAdmin } from '../../../src/client/patterns/queues/queue.js';
-import { RemoteJob } from '../../../src/client/patterns/queues/remote-job.js';
+import { RemoteJob, type ReceivedJob } from '../../../src/client/patterns/queues/remote-job.js';
 import type { Kv } from '../../../src/index.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { startClient, cutLink, NO_RESERVATION } from './sim-client.js';
+import { startClient, cutLink, REMOTE_WORKER } from './sim-client.js';
 
+const between = (minMs: number, maxMs: number) =>
+  expect.toSatisfy((ms: number) => ms >= minMs - 100 && ms <= maxMs + 100) as unknown;
 const keysOf = (kv: Kv<string>, queue = 'q') => getQueueAdmin(kv.queue(queue)).keys;
 const claim = (kv: Kv<string>, options: Partial<ClaimOptions> = {}, queue = 'q') =>
   claimJob(keysOf(kv, queue), {
-    ...NO_RESERVATION,
+    ...REMOTE_WORKER,
     leaseMs: 30_000,
     waitMs: 60_000,
     retries: 3,
@@ -77,17 +75,23 @@ test('a failed job returns after a backoff that doubles, and an abandoned one af
   withSimCluster(3, {}, async (sim) => {
     const kv = await sim.connect();
     await kv.queue('q').add(1);
-    const waitedSeconds: number[] = [];
+    const waitedMs: number[] = [];
     for (const attempt of upTo(4)) {
       const claiming = claim(kv, { leaseMs: 7_000, backoffMs: 2_000 });
       let isClaimed = false;
       void claiming.then(() => (isClaimed = true));
-      waitedSeconds.push(Math.round((await sim.until(() => isClaimed)) / 1_000));
+      waitedMs.push(await sim.until(() => isClaimed));
       const job = await claiming;
-      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).finish(/* error */ '');
+      if (job && attempt < 2) await new RemoteJob(keysOf(kv), job.receipt).finish({ error: '' });
     }
     // Attempts 1 and 2 fail (backoffs of 2 s and 4 s). Attempt 3 is abandoned (lease of 7 s).
-    expect(waitedSeconds).toEqual([0, 2, 4, 7]);
+    // Jitter adds up to a quarter to a backoff.
+    expect(waitedMs).toEqual([
+      between(0, 0),
+      between(2_000, 2_500),
+      between(4_000, 5_000),
+      between(7_000, 7_000),
+    ]);
   }));
 
 test('a waiting claim reports an outage, and a new claim works once the outage is over', () =>
@@ -121,9 +125,9 @@ test('if a job is completed and failed concurrently, only one of the two takes e
     // Vary the head start of the failure, to get different interleavings.
     for (const delayMs of upTo(12)) {
       await kv.queue('q').add(1);
-      const { receipt } = (await claim(kv, { retries: 0 })) as ClaimedJob;
+      const { receipt } = (await claim(kv, { retries: 0 })) as ReceivedJob;
       const states = await Promise.all([
-        new RemoteJob(keysOf(kv), receipt).finish(/* error */ 'failed'),
+        new RemoteJob(keysOf(kv), receipt).finish({ error: 'failed' }),
         sim.sleep(delayMs).then(() => new RemoteJob(keysOf(other), receipt).finish()),
       ]);
       expect(states.filter(Boolean)).toHaveLength(1);
@@ -141,4 +145,19 @@ test('a claim gives up after one request timeout if it keeps finding jobs withou
     await kv.putMany(upTo(300).map((n) => [`queue/q/#job/0000000000000001-${n}`, expired]));
     expect(await claim(kv, { waitMs: 0 })).toBeUndefined();
     expect((await kv.queue('q').stats()).dead).toSatisfy((dead: number) => dead > 0 && dead < 300);
+  }));
+
+test('jobs that were caught in two crashes are handed out one at a time', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
+    await kv.queue('q').addMany(upTo(3).map((data) => ({ data })));
+    // Twice, all three jobs are claimed together, and their leases expire.
+    for (const _ of upTo(2)) await Promise.all(upTo(3).map(() => claim(kv, { leaseMs: 500 })));
+    const claimed: ReceivedJob[] = [];
+    for (const _ of upTo(3)) void claim(kv).then((job) => job && claimed.push(job));
+    for (const index of upTo(3)) {
+      await sim.sleep(2_000);
+      expect(claimed).toHaveLength(index + 1);
+      await new RemoteJob(keysOf(kv), (claimed[index] as ReceivedJob).receipt).finish();
+    }
   }));

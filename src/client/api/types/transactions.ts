@@ -62,7 +62,7 @@ export interface TransactionWrites<V, In = never> {
   put(key: Key, value: V | In, options?: Lifetime): void;
   /** Deletes a key at the commit. */
   delete(key: Key): void;
-  /** Adds a job at the commit. Counts as one key, or two if the job has an `id`. */
+  /** Adds a job at the commit. Counts as one key, two with `id`, or three with `replace` or `cron`. */
   add<T, I = never>(queue: Queue<T, unknown, I>, data: T | I, options?: AddOptions): void;
   /** Appends events to a stream at the commit. Counts as one key. */
   append<E, I = never>(stream: StreamOf<E, I>, events: readonly (E | I)[]): void;
@@ -137,7 +137,7 @@ export interface Transaction<V, Found = V, In = never> {
   put(key: Key, value: V | In, options?: Lifetime): this;
   /** Deletes a key when the transaction commits. */
   delete(key: Key): this;
-  /** Adds a job when the transaction commits. Counts as one key, or two if the job has an `id`. */
+  /** Adds a job at the commit. Counts as one key, two with `id`, or three with `replace` or `cron`. */
   add<T, I = never>(queue: Queue<T, unknown, I>, data: T | I, options?: AddOptions): this;
   /** Appends events when the transaction commits. `expected` acts as a check. Counts as one key. */
   append<E, I = never>(

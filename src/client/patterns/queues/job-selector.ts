@@ -2,9 +2,10 @@ import { CombinedSignal } from '../../../core/signals.js';
 import type { QueueKeys } from './job-record.js';
 import { JobRanges } from './job-ranges.js';
 import { FULL_SCAN_INTERVAL_MS } from './full-scan-schedule.js';
-import { JobCache, type NextJob } from './job-cache.js';
+import { JobCache, PAGE_JOBS, type NextJob } from './job-cache.js';
 import { JobWatch } from './job-watch.js';
-import type { JobSharding } from './job-sharding.js';
+import { STEAL_AFTER_MS, type JobSharding } from './job-sharding.js';
+import { getWorkerScheduler } from './worker-scheduler.js';
 
 /** A fast worker switches to claiming ranges when at least this many jobs are due. */
 const MIN_JOBS_FOR_RANGES = 128;
@@ -12,6 +13,16 @@ const MIN_JOBS_FOR_RANGES = 128;
 const RANGES_COOLDOWN_MS = FULL_SCAN_INTERVAL_MS;
 /** The longest that one call of `runWatch` sleeps. A change of strategy ends the sleep early. */
 const WATCH_SLEEP_MS = FULL_SCAN_INTERVAL_MS;
+
+/** How the taker of the next job wants it to be selected. */
+export interface Urgency {
+  /** Whether the taker runs jobs at a high rate. */
+  readonly isFast: boolean;
+  /** Whether a job that is assigned to another worker may be left to it for a short time. */
+  readonly mayWait: boolean;
+  /** Whether a job must be found even if the watch has not reported it yet. */
+  readonly mustScan: boolean;
+}
 
 /**
  * Selects the job that a queue worker should try to claim next, using one of two strategies:
@@ -48,7 +59,7 @@ export class JobSelector<T> {
    * Returns a due job, or the milliseconds to wait before calling again. Only a fast worker uses
    * ranges. For a slow worker, ranges would keep old jobs waiting and save little.
    */
-  async next(isFast: boolean, signal: AbortSignal): Promise<NextJob<T>> {
+  async next({ isFast, mayWait, mustScan }: Urgency, signal: AbortSignal): Promise<NextJob<T>> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
       this.#switchTo(undefined);
@@ -68,7 +79,12 @@ export class JobSelector<T> {
       // The backlog is gone.
       this.#switchTo(undefined);
     }
-    return this.#watch.next(signal);
+    const stealAfterMs = mayWait ? STEAL_AFTER_MS : 0;
+    const next = await this.#watch.next(signal, stealAfterMs);
+    if (typeof next !== 'number' || !mustScan) return next;
+    const reload = () => this.#cache.reload(PAGE_JOBS, signal);
+    await getWorkerScheduler(connection).runScan(reload, signal);
+    return this.#watch.next(signal, stealAfterMs);
   }
 
   /** Records whether this worker won the claim of the job, or lost it to another worker. */

@@ -57,6 +57,7 @@ export class Append implements PatternInsert {
   readonly connection: PatternInsert['connection'];
   /** The stream's id, which names the queue in which the connection's appends to it wait. */
   readonly conflictsOn: string;
+  readonly keyCount = 1;
   /** The length that the stream must have, if the caller requires one. */
   readonly expected: number | undefined;
   /** The caller's idempotency key. */

@@ -100,8 +100,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   add<T>(queue: Queue<T, unknown>, data: T, options: AddOptions = {}, extra?: unknown): void {
     checkNothingAfter('tx.add', extra);
     const insert = createInsert(this.#view, 'queue', queue, data, options);
-    // A job with an id uses two keys.
-    this.#run.reserveKeys([], /* insertKeyCount */ options.id === undefined ? 1 : 2);
+    this.#run.reserveKeys([], insert.keyCount);
     this.#run.inserts.push(insert);
   }
 
@@ -113,7 +112,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   ): void {
     checkNothingAfter('tx.append', extra);
     const insert = createInsert(this.#view, 'stream', stream, events, options);
-    this.#run.reserveKeys([], /* insertKeyCount */ 1);
+    this.#run.reserveKeys([], insert.keyCount);
     this.#run.inserts.push(insert);
   }
 

@@ -51,8 +51,7 @@ export async function updateKeys(
       hasWrites,
       inserts: hasWrites ? inserts : [],
       guard,
-      // Assume the worst case: a job with an id takes two keys.
-      extraKeyCount: 2 * inserts.length,
+      extraKeyCount: inserts.reduce((sum, { keyCount }) => sum + keyCount, 0),
       needsOneVersion,
       // `change` may depend on more than the values, for example on a guard that has failed.
       mustRerun: true,

@@ -1,0 +1,135 @@
+// Stores the jobs of `queue.add` and `queue.addMany`. A job without an id is one put. Jobs with ids
+// need a transaction, which those of one event loop turn share.
+
+import { invalidArgument, KvError } from '../../../core/errors.js';
+import {
+  MAX_TRANSACTION_BYTES,
+  MAX_TRANSACTION_KEYS,
+} from '../../../core/transactions/transaction.js';
+import { nextTurn } from '../../../io/ports/timers.js';
+import { checkIterable, checkObject, withErrorPath } from '../../api/checks.js';
+import type { AddOptions, NewJob } from '../../api/types/queues.js';
+import { perConnection } from '../../connection/connection.js';
+import { viewOf } from '../../keys/view.js';
+import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
+import { commitConditionally } from '../../transactions/conditional-commit.js';
+import type { PatternContext } from '../pattern-context.js';
+import type { JobInsert } from './job-insert.js';
+import type { QueueKeys } from './job-record.js';
+
+/** How much `addMany` has in flight: enough to fill messages and group commits. */
+const MAX_JOBS_IN_FLIGHT = 512;
+const MAX_BYTES_IN_FLIGHT = 8 * 2 ** 20;
+
+interface SharedCommit {
+  readonly inserts: JobInsert<unknown>[];
+  keyCount: number;
+  bytes: number;
+  readonly committed: Promise<unknown>;
+}
+
+/** The commits that further jobs may still join, by the id of their queue's context. */
+const getOpenCommits = perConnection(() => new Map<string, SharedCommit>());
+
+/** Stores the job, after which `insert.result` is final. */
+export async function addJob<T>(
+  context: PatternContext,
+  keys: QueueKeys<T>,
+  insert: JobInsert<T>,
+): Promise<void> {
+  const { connection, timeoutMs } = context;
+  // Due times use the cluster's clock, which is known only after the first handshake with a node.
+  if (!connection.hasConnected) await connection.waitUntilConnected(timeoutMs);
+  if (insert.job.id !== undefined) return void (await joinCommit(context, keys, insert));
+  const { key, record } = insert.createRecord();
+  await keys.jobs.put(key, record);
+}
+
+function joinCommit<T>(
+  { connection, id }: PatternContext,
+  { jobs }: QueueKeys<T>,
+  insert: JobInsert<T>,
+): Promise<unknown> {
+  const openCommits = getOpenCommits(connection);
+  let commit = openCommits.get(id);
+  if (
+    commit === undefined ||
+    commit.keyCount + insert.keyCount > MAX_TRANSACTION_KEYS ||
+    commit.bytes + insert.job.bytes > MAX_TRANSACTION_BYTES
+  ) {
+    const inserts: JobInsert<unknown>[] = [];
+    const committed = nextTurn(connection.timers).then(() => {
+      if (openCommits.get(id)?.inserts === inserts) openCommits.delete(id);
+      return runLinearizable(viewOf(jobs), /* options */ {}, (retry) =>
+        commitConditionally(retry, /* items */ [], inserts),
+      );
+    });
+    commit = { inserts, keyCount: 0, bytes: 0, committed };
+    openCommits.set(id, commit);
+  }
+  commit.inserts.push(insert);
+  commit.keyCount += insert.keyCount;
+  commit.bytes += insert.job.bytes;
+  return commit.committed;
+}
+
+/** Implements `queue.addMany`. `add` stores one job. */
+export async function addManyJobs<T>(
+  jobs: Iterable<NewJob<T>> | AsyncIterable<NewJob<T>>,
+  createInsert: (data: T, options: AddOptions) => JobInsert<T>,
+  add: (insert: JobInsert<T>) => Promise<void>,
+): Promise<number> {
+  const toInsert = (job: NewJob<T>, index: number): JobInsert<T> => {
+    checkObject(`jobs[${index}]`, job);
+    if (!('data' in job)) throw invalidArgument(`jobs[${index}]`, 'must have the form { data }');
+    const { data, ...options } = job;
+    return withErrorPath(`jobs[${index}]`, () => createInsert(data, options));
+  };
+  if (!(Symbol.asyncIterator in Object(jobs))) checkIterable('jobs', jobs as Iterable<unknown>);
+  if (Array.isArray(jobs)) for (const [index, job] of jobs.entries()) toInsert(job, index);
+
+  const inFlight: Promise<unknown>[] = [];
+  let [startedCount, addedCount, bytes] = [0, 0, 0];
+  /** The failed job with the lowest index. All jobs before it are stored. */
+  let failure: { index: number; error: KvError } | undefined;
+  const fail = (index: number, error: KvError): void => {
+    if (index < (failure?.index ?? Infinity)) failure = { index, error };
+  };
+  try {
+    for await (const job of jobs) {
+      const index = startedCount;
+      let insert: JobInsert<T>;
+      try {
+        insert = toInsert(job, index);
+      } catch (error) {
+        fail(index, error as KvError);
+        break;
+      }
+      startedCount++;
+      bytes += insert.job.bytes;
+      const onStored = () => (addedCount += Number(insert.result.added));
+      inFlight.push(add(insert).then(onStored, (error: KvError) => fail(index, error)));
+      if (inFlight.length >= MAX_JOBS_IN_FLIGHT || bytes >= MAX_BYTES_IN_FLIGHT) {
+        await Promise.all(inFlight.splice(0));
+        bytes = 0;
+      }
+      if (failure) break;
+    }
+  } finally {
+    await Promise.all(inFlight);
+  }
+  if (failure === undefined) return addedCount;
+  const { index, error } = failure;
+  // Without other jobs, the error's own outcome is true for the whole call.
+  if (index === 0 && startedCount <= 1) throw error;
+  const uncertain = startedCount > index ? `, and up to ${startedCount - index} more may be` : '';
+  throw new KvError(
+    error.code,
+    `${error.message} (the first ${index} jobs are stored${uncertain})`,
+    {
+      outcome: 'unknown',
+      advice: `Continue with jobs[${index}]. Only a job with an id cannot be added twice.`,
+      cause: error,
+    },
+  );
+}

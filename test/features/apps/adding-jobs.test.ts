@@ -1,0 +1,167 @@
+// Adding jobs for a point in time, in place of another job, and in bulk. The tests run on a
+// simulated cluster, in virtual time.
+
+import { describe, expect, test, vi } from 'vitest';
+import type { AddOptions } from '../../../src/index.js';
+import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
+import { withThreeNodes } from '../streams/helpers.js';
+import { cutLink, startClient } from './sim-client.js';
+
+const REPLACE = { id: 'sync', replace: true };
+
+test('a job with runAt starts at that time, or at once if it has passed', () =>
+  withThreeNodes(async (kv, sim) => {
+    const queue = kv.queue<string>('q');
+    const runAtMs = (await kv.put('now', '')).version.wallMs + 20_000;
+    const id = await queue.add('later', { runAt: new Date(runAtMs) });
+    await queue.add('past', { runAt: runAtMs - HOUR_MS });
+    expect(await queue.get(id)).toMatchObject({ state: 'delayed', runAtMs });
+    const runs: string[] = [];
+    queue.work((data) => runs.push(data));
+    expect(await sim.until(() => runs.length === 2)).toBeCloseTo(20_000, -2.5);
+    expect(runs).toEqual(['past', 'later']);
+  }));
+
+test.each<[AddOptions, string]>([
+  [{ runAt: new Date(NaN) }, 'runAt: must be a Date'],
+  [{ runAt: 1_800_000_000 }, 'Unix milliseconds'],
+  [{ runAt: '2030-01-01' as never }, 'runAt: must be a Date'],
+  [{ runAt: new Date('2300-01-01') }, '3,650 days'],
+  [{ runAt: new Date(1), delayMs: 1 }, 'cannot be combined'],
+  [{ replace: true }, 'replace: requires id'],
+  [{ cron: '* * * * *' }, 'cron: requires id'],
+  [{ id: 'a', cron: '61 * * * *' }, 'minute: 61'],
+  [{ id: 'a', cron: '2030-01-01T00:00:00' }, 'must be a cron expression'],
+  [{ id: 'a', cron: '0 0 30 2 *' }, 'matches no time'],
+  [{ id: 'a', cron: '* * * * *', timeZone: 'Mars/Olympus' }, 'timeZone: must be'],
+  [{ id: 'a', cron: '* * * * *', delayMs: 1 }, 'cannot be combined'],
+  [{ timeZone: 'UTC' }, 'timeZone: requires cron'],
+])('%j is refused', (options, message) =>
+  withThreeNodes(async (kv) => {
+    await expect(kv.queue('q').add(1, options)).rejects.toThrow(message);
+    expect(await kv.count('')).toBe(0);
+  }),
+);
+
+describe('replace', () => {
+  test('gives a waiting or delayed job new data and a new time', () =>
+    withThreeNodes(async (kv) => {
+      const queue = kv.queue<string>('q');
+      const id = await queue.add('first');
+      await queue.add('postponed', { id, replace: true, delayMs: HOUR_MS });
+      expect((await queue.list()).jobs).toMatchObject([
+        { id, data: 'postponed', state: 'delayed' },
+      ]);
+      // Calls of one turn share a commit, and still take effect in order.
+      const results = await Promise.all([
+        queue.tryAdd('overwritten', { id, replace: true }),
+        queue.tryAdd('last', { id, replace: true }),
+        queue.tryAdd('ignored', { id }),
+      ]);
+      expect(results.map(({ added }) => added)).toEqual([true, true, false]);
+      expect((await queue.list()).jobs).toMatchObject([{ id, data: 'last', state: 'waiting' }]);
+    }));
+
+  test.each(['succeeds', 'fails', 'fails for good', 'crashes'])(
+    'runs the last replacement once, after a running job that %s',
+    (end) =>
+      withThreeNodes(async (kv, sim) => {
+        const queue = kv.queue<string>('q');
+        const events: string[] = [];
+        const old = await startClient(sim, 'old');
+        const retries = end === 'fails for good' ? 0 : 3;
+        const options = { concurrency: 4, retries, backoffMs: 2_000, leaseMs: 900, onError() {} };
+        const handler = async (data: string): Promise<void> => {
+          events.push(data);
+          if (data !== 'old') return;
+          await sim.sleep(3_000);
+          events.push('old ends');
+          if (end === 'crashes') old.process.kill(/* lostInFlight */ false);
+          if (end !== 'succeeds') throw new Error('down');
+        };
+        await queue.add('old', REPLACE);
+        const worker = old.kv.queue<string>('q').work(handler, options);
+        await sim.until(() => events.length === 1);
+        void worker.stop();
+        queue.work((data) => events.push(data), options);
+        for (const data of ['newer', 'newest']) await queue.add(data, REPLACE);
+        await queue.waitUntilIdle();
+        // After a crash, the old job may get another attempt before its replacement is found.
+        const expected = ['old', 'old ends', 'newest'];
+        expect(events.filter((event, index) => index < 2 || event !== 'old')).toEqual(expected);
+        expect([events.at(-1), await kv.count('queue/')]).toEqual(['newest', 0]);
+      }),
+  );
+
+  test('never loses the last value, and never overlaps, whenever it arrives', () =>
+    withThreeNodes(async (kv, sim) => {
+      let [running, mostRunning, seen] = [0, 0, -1];
+      for (const _ of upTo(3))
+        (await sim.connect()).queue<number>('q').work(async (value) => {
+          mostRunning = Math.max(mostRunning, ++running);
+          await sim.sleep(10);
+          [running, seen] = [running - 1, value];
+        });
+      const queue = kv.queue<number>('q');
+      for (const gapMs of upTo(40)) {
+        await queue.add(-1, REPLACE);
+        await sim.sleep(gapMs);
+        await queue.add(gapMs, REPLACE);
+        await queue.waitUntilIdle();
+        expect([seen, mostRunning, await kv.count('queue/')]).toEqual([gapMs, 1, 0]);
+      }
+    }));
+});
+
+describe('addMany', () => {
+  test('returns how many jobs it added, and does not count ids that are in use', () =>
+    withThreeNodes(async (kv) => {
+      const queue = kv.queue<number>('q');
+      const jobs = upTo(100).map((n) => ({ data: n, id: n % 2 === 0 ? `${n % 20}` : undefined }));
+      expect(await queue.addMany(jobs)).toBe(60);
+      expect(await queue.stats()).toMatchObject({ waiting: 60 });
+    }));
+
+  test('adds nothing of an array with an invalid job', () =>
+    withThreeNodes(async (kv) => {
+      const jobs = upTo(2_000).map((n) => ({ data: n, delayMs: 1_998 - n }));
+      const message = expect.stringContaining('jobs[1999].delayMs') as unknown;
+      await expect(kv.queue('q').addMany(jobs)).rejects.toMatchObject({ ...INVALID, message });
+      await expect(kv.queue('q').addMany([{ to: 'ada' }] as never)).rejects.toThrow('{ data }');
+      expect(await kv.count('')).toBe(0);
+    }));
+
+  test('reads a generator only as fast as jobs are stored, and says where to continue', () =>
+    withThreeNodes(async (kv, sim) => {
+      const yielded = vi.fn();
+      async function* endless() {
+        for (let data = 0; ; data++) {
+          if (data === 1_500) cutLink(sim);
+          yielded();
+          yield { data };
+        }
+      }
+      const error = (await kv
+        .queue('q')
+        .addMany(endless())
+        .catch((thrown: unknown) => thrown)) as Error;
+      sim.world.network.heal();
+      const storedCount = Number(/the first (\d+) jobs are stored/.exec(error.message)?.[1]);
+      expect(error).toMatchObject({ outcome: 'unknown' });
+      expect(yielded.mock.calls.length).toBeLessThan(3_000);
+      expect(storedCount).toBeGreaterThan(0);
+      const queue = (await sim.connect()).queue('q');
+      expect((await queue.stats()).waiting).toBeGreaterThanOrEqual(storedCount);
+    }));
+});
+
+test('jobs with ids that are added together share commits', () =>
+  withThreeNodes(async (_, sim) => {
+    let commits = 0;
+    const { kv } = await startClient(sim, 'producer', (call, link) => {
+      if (call.kind === 'commit') commits++;
+      link.send(call);
+    });
+    await Promise.all(upTo(64).map((n) => kv.queue('q').add(n, { id: `${n}` })));
+    expect([commits, (await kv.queue('q').stats()).waiting]).toEqual([4, 64]);
+  }));
