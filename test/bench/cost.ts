@@ -1,12 +1,12 @@
 // What one operation costs three nodes and the SDK. tools.md has the method.
 // Progress goes to standard error, the tables to standard output.
 
-import { existsSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import { Option } from 'commander';
 import { formatCount } from '../../cli/output/format.js';
-import { builtCheckout } from '../released/checkout.js';
+import { checkoutOf } from '../released/checkout.js';
 import { ROOT } from '../support/paths.js';
 import { measureCpu } from './cost/cpu-time.js';
 import { buildReplayLibrary, replay, type Cost } from './cost/replay.js';
@@ -66,12 +66,6 @@ try {
   command.error(String(error));
 }
 process.exit();
-
-function checkoutOf(beside: string): string {
-  if (existsSync(join(beside, 'dist'))) return resolve(beside);
-  if (existsSync(join(beside, 'package.json'))) throw new Error(`Run npm run build in ${beside}.`);
-  return builtCheckout(beside);
-}
 
 async function compareCounts(checkouts: readonly string[]): Promise<void> {
   const library = buildReplayLibrary(processes.folder);

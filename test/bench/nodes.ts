@@ -14,7 +14,7 @@ import { machineText } from './speed/machine.js';
 import { cpuOf, sum } from './speed/measured.js';
 import { markdownTable, putInPage } from './speed/page.js';
 import { Processes } from './speed/processes.js';
-import { tell } from './speed/turns.js';
+import { inOrderOf, tell } from './speed/turns.js';
 
 /** The totals of one timed run of one cluster. Times are in seconds. */
 interface Turn {
@@ -154,7 +154,7 @@ async function byTurns(workload: Workload, entrants: readonly Entrant[]): Promis
   const lanes: Lane[] = [];
   for (const entrant of entrants) lanes.push({ load: await warmUp(entrant, workload), turns: [] });
   for (let round = 0; round < flags.rounds; round++) {
-    for (const { load, turns } of round % 2 === 0 ? lanes : lanes.toReversed())
+    for (const { load, turns } of inOrderOf(round, lanes))
       turns.push(await withCpuShares(load.pids, share, () => takeTurn(load)));
   }
   await Promise.all(lanes.map(({ load }) => load.stop()));

@@ -8,6 +8,7 @@ import { Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster } from './speed/quorate.js';
 import { VALUE_BYTES } from './speed/rows.js';
+import { inOrderOf } from './speed/turns.js';
 
 const flags = benchCommand(
   'rebuild',
@@ -41,7 +42,7 @@ async function measure(): Promise<string[][]> {
     lanes.push({ name, cluster, lines: [] });
   }
   for (let round = 0; round < flags.rounds; round++) {
-    for (const { name, cluster, lines } of round % 2 === 0 ? lanes : lanes.toReversed()) {
+    for (const { name, cluster, lines } of inOrderOf(round, lanes)) {
       const { keys, seconds } = await cluster.rebuild((3 * round) % size);
       lines.push([name, formatCount(keys), seconds.toFixed(1), formatCount(keys / seconds)]);
     }

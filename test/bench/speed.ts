@@ -10,7 +10,7 @@ import { benchCommand, positive, rowsOption, wholeFrom } from './speed/flags.js'
 import { machineText } from './speed/machine.js';
 import { putInPage } from './speed/page.js';
 import { untilQuiet } from './speed/measured.js';
-import { Processes } from './speed/processes.js';
+import { interrupted, Processes } from './speed/processes.js';
 import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster, type QuorateOptions } from './speed/quorate.js';
 import { HOW_TO_GET_REDIS, redisVersion, startRedis } from './speed/redis.js';
@@ -100,14 +100,6 @@ for (const table of ['speed', 'transactions'] as const) {
     );
 }
 process.exit();
-
-function interrupted(): Promise<never> {
-  return new Promise((_, reject) => {
-    for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) {
-      process.on(signal, () => reject(new Error(`stopped by ${signal}`)));
-    }
-  });
-}
 
 async function measure(): Promise<void> {
   for (const group of createRowGroups(flags.keys)) {

@@ -1,7 +1,7 @@
 import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { homedir } from 'node:os';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { ROOT } from '../support/paths.js';
 import { LATEST, RELEASED } from './releases.js';
 
@@ -31,6 +31,13 @@ export function builtCheckout(ref: string): string {
   execFileSync('npm', ['run', '--silent', 'build'], { cwd: draft, stdio: ['ignore', 2, 2] });
   renameSync(draft, checkout);
   return checkout;
+}
+
+/** Like {@link builtCheckout}, but also accepts a folder that has a built checkout. */
+export function checkoutOf(beside: string): string {
+  if (existsSync(join(beside, 'dist'))) return resolve(beside);
+  if (existsSync(join(beside, 'package.json'))) throw new Error(`Run npm run build in ${beside}.`);
+  return builtCheckout(beside);
 }
 
 /** Like {@link builtCheckout}, for the latest release. */

@@ -9,6 +9,7 @@ import { cpuMicrosOf } from '../speed/kernel-counts.js';
 import { sum, untilQuiet } from '../speed/measured.js';
 import type { Processes } from '../speed/processes.js';
 import { QuorateCluster } from '../speed/quorate.js';
+import { inOrderOf } from '../speed/turns.js';
 import { COST_ROWS, findRow, type Size } from './rows.js';
 
 export interface ClientTask {
@@ -39,8 +40,7 @@ export async function measureCpu(
   );
   const alternate = async (turns: number): Promise<void> => {
     for (let round = 0; round < turns; round++)
-      for (const build of round % 2 === 0 ? builds : builds.toReversed())
-        await build.run(operationsPerTurn);
+      for (const build of inOrderOf(round, builds)) await build.run(operationsPerTurn);
   };
   await alternate(warmUpTurns);
   await untilQuiet(processes.pids);

@@ -12,11 +12,16 @@ export function benchCommand(name: string, description: string): Command {
 export function rowsOption(names: readonly string[]): Option {
   return new Option('--rows <names>', `only some of ${names.join(', ')}, with commas between them`)
     .default(names, 'all')
-    .argParser((text) => {
-      const unknown = text.split(',').find((name) => !names.includes(name));
-      if (unknown === undefined) return text.split(',');
-      throw new InvalidArgumentError(`No row is called "${unknown}": ${names.join()}`);
-    });
+    .argParser(namesAmong('row', names));
+}
+
+/** Parses some of these names, with commas between them. */
+export function namesAmong(noun: string, names: readonly string[]): (text: string) => string[] {
+  return (text) => {
+    const unknown = text.split(',').find((name) => !names.includes(name));
+    if (unknown === undefined) return text.split(',');
+    throw new InvalidArgumentError(`No ${noun} is called "${unknown}": ${names.join()}`);
+  };
 }
 
 export function positive(text: string): number {

@@ -7,6 +7,7 @@ const FOLDER = new URL('../../../../test/bench/', import.meta.url);
 const PAGES = {
   speed: 'README.md',
   transactions: 'README.md',
+  queue: 'README.md',
   'round-trips': '../../cluster/docs/networks.md',
   nodes: 'scale.md',
   rebuild: 'scale.md',

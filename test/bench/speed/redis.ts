@@ -15,16 +15,16 @@ const HOST = '127.0.0.1';
 export const HOW_TO_GET_REDIS = 'Redis is left out. On Debian: apt-get install redis-server';
 
 /** Undefined if Redis is not on the PATH. */
-export function redisVersion(): string | undefined {
-  const { status, stdout } = spawnSync('redis-server', ['--version'], { encoding: 'utf8' });
+export function redisVersion(program = 'redis-server'): string | undefined {
+  const { status, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' });
   return status === 0 ? /v=(\S+)/.exec(stdout)?.[1] : undefined;
 }
 
 /**
- * A primary and two replicas, for puts and gets. All three sync their log before they answer, but
- * a put waits only for the primary: it is not yet on a replica. A get asks only the primary.
+ * A primary and two replicas, with a client of the primary. All three sync their log before they
+ * answer, but a write waits only for the primary: it is not yet on a replica.
  */
-export async function startRedis(processes: Processes): Promise<Store> {
+export async function startRedisServers(processes: Processes, program = 'redis-server') {
   const ports = await freePorts(3);
   const port = ports[0] as number;
   const servers = ports.map((own) => {
@@ -41,7 +41,7 @@ export async function startRedis(processes: Processes): Promise<Store> {
     };
     const args = Object.entries(settings).flatMap(([flag, value]) => [`--${flag}`, `${value}`]);
     if (own !== port) args.push('--replicaof', HOST, `${port}`);
-    return processes.launch('Redis', 'redis-server', args, { stdio: 'ignore' });
+    return processes.launch('Redis', program, args, { stdio: 'ignore' });
   });
   await eventually('Redis listens', () => isListening({ host: HOST, port }));
   const client = await createClient({
@@ -52,10 +52,16 @@ export async function startRedis(processes: Processes): Promise<Store> {
     // The end of a server is reported by `processes`.
     .on('error', () => {})
     .connect();
-  const binary = client.withTypeMapping({ [RESP_TYPES.BLOB_STRING]: Buffer });
   await eventually('Redis has two replicas', async () => {
     return (await client.info('replication')).match(/state=online/g)?.length === 2;
   });
+  return { host: HOST, port, servers, client };
+}
+
+/** Puts and gets, which ask only the primary. */
+export async function startRedis(processes: Processes): Promise<Store> {
+  const { servers, client } = await startRedisServers(processes);
+  const binary = client.withTypeMapping({ [RESP_TYPES.BLOB_STRING]: Buffer });
   return {
     name: 'Redis',
     pids: servers.map(({ pid }) => pid),

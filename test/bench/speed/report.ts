@@ -110,18 +110,22 @@ function cellsOf({ perSecond, isApproximate, p50Ms, p99Ms }: Figures): string[] 
   return [rate, `${formatShort(p50Ms)} / ${formatShort(p99Ms)}`];
 }
 
-/** A ratio below 1 is bold. */
 function ratios(own: Figures, other: Figures): string[] {
   const ratio = own.perSecond / other.perSecond;
   const ofTurns = own.perSecondOfTurns.map((rate, at) => rate / (other.perSecondOfTurns[at] ?? 0));
   return [
-    ratio < 1 ? `**${formatShort(ratio)}**` : formatShort(ratio),
+    formatRatio(ratio),
     ofTurns.length > 1
       ? `${formatShort(Math.min(...ofTurns))} to ${formatShort(Math.max(...ofTurns))}`
       : '',
   ];
 }
 
-function formatShort(number: number): string {
+/** A ratio below 1 is bold. */
+export function formatRatio(ratio: number): string {
+  return ratio < 1 ? `**${formatShort(ratio)}**` : formatShort(ratio);
+}
+
+export function formatShort(number: number): string {
   return number.toFixed(number < 2 ? 2 : number < 20 ? 1 : 0);
 }

@@ -71,6 +71,11 @@ export function tell(progress: string): void {
   process.stderr.write(`${process.uptime().toFixed(0).padStart(5)} s  ${progress}\n`);
 }
 
+/** Every second round runs backwards, so that no entrant always goes first. */
+export function inOrderOf<T>(round: number, entrants: readonly T[]): readonly T[] {
+  return round % 2 === 0 ? entrants : entrants.toReversed();
+}
+
 /** Stores the keys from number `from` on. Calls `onStored` with the total after each step. */
 export async function fill(
   { store, data }: Entrant,
@@ -96,7 +101,7 @@ export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Pr
     await warmUp(row, entrant, stepMs);
   }
   for (let round = 0; round < pace.rounds; round++) {
-    for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed()) {
+    for (const { entrant, turns } of inOrderOf(round, lanes)) {
       // The warm-up has left a sixth of the keys for the turns, and a sixth for repeated turns.
       const task =
         row.cache === 'empty' ? withFirstScans(row, entrant.data, 1 / 6 / pace.rounds) : row;
