@@ -144,7 +144,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     checkOptions('transaction.commit', DEADLINE_OPTIONS, options);
     // Under overload, reject the call now. The connection's window for commits would reject it too,
     // but only after the call had used half of the CPU time that it needs.
-    const rejection = rejectIfCommitsFull(connection, options.timeoutMs ?? profile.write.timeoutMs);
+    const timeoutMs = options.timeoutMs ?? profile.write.timeoutMs;
+    const rejection = rejectIfCommitsFull(connection, { timeoutMs, keepsLease: false });
     if (rejection !== undefined) return rejection;
     // The commit may restate a check, so it gets copies.
     const items = Array.from(this.#contents.items.values(), (item) => ({ ...item }));

@@ -1,8 +1,10 @@
 // Adding jobs for a point in time, in place of another job, and in bulk. The tests run on a
 // simulated cluster, in virtual time.
 
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { describe, expect, test, vi } from 'vitest';
 import type { AddOptions } from '../../../src/index.js';
+import { callLike } from '../../sim/defects/wrap.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
 import { cutLink, startClient } from './sim-client.js';
@@ -70,7 +72,7 @@ describe('replace', () => {
         const events: string[] = [];
         const old = await startClient(sim, 'old');
         const retries = end === 'fails for good' ? 0 : 3;
-        const options = { concurrency: 4, retries, backoffMs: 2_000, leaseMs: 900, onError() {} };
+        const options = { concurrency: 4, retries, backoffMs: 20_000, leaseMs: 900, onError() {} };
         const handler = async (data: string): Promise<void> => {
           events.push(data);
           if (data !== 'old') return;
@@ -165,3 +167,56 @@ test('jobs with ids that are added together share commits', () =>
     await Promise.all(upTo(64).map((n) => kv.queue('q').add(n, { id: `${n}` })));
     expect([commits, (await kv.queue('q').stats()).waiting]).toEqual([4, 64]);
   }));
+
+describe('an idle worker on the connection that adds a job', () => {
+  test("claims it in the put, and runs it outside the adder's async context", () =>
+    withThreeNodes(async (_, sim) => {
+      let writes = 0;
+      const { kv } = await startClient(sim, 'service', (call, link) => {
+        if (call.kind !== 'get') writes++;
+        link.send(call);
+      });
+      const [queue, context] = [kv.queue('q'), new AsyncLocalStorage<string>()];
+      const contexts: unknown[] = [];
+      context.run('worker', () => queue.work(() => contexts.push(context.getStore())));
+      await sim.sleep(3_000);
+      await context.run('request', () => queue.add(1));
+      await queue.waitUntilIdle();
+      context.disable();
+      // The put and the delete.
+      expect([writes, contexts, await kv.count('queue/')]).toEqual([2, ['worker'], 0]);
+    }));
+
+  test('does not let new jobs starve one that becomes due', () =>
+    withThreeNodes(async (kv, sim) => {
+      const queue = kv.queue<string>('q');
+      await queue.add('delayed', { delayMs: 4_000 });
+      let hasRun = false;
+      queue.work((data) => {
+        if (data === 'delayed') hasRun = true;
+        // The next job is added as soon as the worker has capacity again.
+        else void sim.sleep(0).then(() => (hasRun ? '' : queue.add('new')));
+      });
+      await sim.sleep(2_500);
+      await queue.add('new');
+      expect(await sim.until(() => hasRun)).toBeLessThan(1_600);
+    }));
+
+  test('does not use up an attempt if the response to the put is lost', () =>
+    withThreeNodes(async (_, sim) => {
+      let isDeaf = false;
+      const { kv } = await startClient(sim, 'service', (call, link) =>
+        link.send(
+          callLike(call, { onResponse: (response) => isDeaf || call.onResponse(response) }),
+        ),
+      );
+      const handler = vi.fn();
+      kv.queue('q').work(handler, { retries: 0 });
+      await sim.sleep(3_000);
+      isDeaf = true;
+      await expect(kv.queue('q').add(1)).rejects.toMatchObject({ outcome: 'unknown' });
+      isDeaf = false;
+      await sim.until(() => handler.mock.calls.length > 0);
+      expect(handler.mock.calls).toMatchObject([[1, { attempt: 1 }]]);
+    }));
+});

@@ -10,21 +10,21 @@ import { connectTo } from '../watch/sim-watcher.js';
 const fail = () => Promise.reject(new Error('down'));
 const QUIET = { onError() {} };
 
-test.each([200, 5_000])('a job that is postponed by %i ms keeps its id and attempts', (delayMs) =>
+test.each([200, 11_000])('a job that is postponed by %i ms keeps its id and attempts', (delayMs) =>
   withThreeNodes(async (kv, sim) => {
     const queue = kv.queue('q');
     const id = await queue.add('call');
     const [runs, onError] = [[] as string[], vi.fn()];
     const handler = (_: unknown, job: Job): void => {
-      if (runs.push(`${job.id} ${job.attempt}`) < 4) throw new DelayedError(delayMs);
+      if (runs.push(`${job.id} ${job.attempt}`) < 3) throw new DelayedError(delayMs);
     };
     queue.work(handler, { retries: 0, onError });
     await sim.until(() => runs.length === 1);
     await sim.sleep(100);
     expect(await queue.get(id)).toMatchObject({ id, state: 'delayed', attempts: 0 });
-    expect(await sim.until(() => runs.length === 4)).toBeGreaterThan(3 * delayMs - 200);
+    expect(await sim.until(() => runs.length === 3)).toBeGreaterThan(2 * delayMs - 200);
     await queue.waitUntilIdle();
-    expect(runs).toEqual(upTo(4).map(() => `${id} 1`));
+    expect(runs).toEqual(upTo(3).map(() => `${id} 1`));
     expect([onError.mock.calls, await kv.count('queue/')]).toEqual([[], 0]);
   }),
 );
@@ -81,9 +81,9 @@ test('a job keeps its generated id through retries, a dead letter and retry', ()
     const id = await queue.add('mail');
     const ids: string[] = [];
     const handler = (_: unknown, job: Job) => ids.push(job.id) <= 4 && fail();
-    queue.work(handler, { ...QUIET, retries: 1, backoffMs: 2_000 });
+    queue.work(handler, { ...QUIET, retries: 1, backoffMs: 11_000 });
     for (const _ of upTo(2)) {
-      await sim.sleep(4_000);
+      await sim.sleep(15_000);
       expect(await all(queue.deadLetters())).toMatchObject([{ id }]);
       expect(await queue.retry(id)).toBe(id);
     }

@@ -8,7 +8,7 @@ import {
   type WindowedRequest,
 } from '../../../src/client/requests/request-window.js';
 import { NodeCoordinator } from '../../../src/coordinator/coordinator.js';
-import type { Kv, KvError } from '../../../src/index.js';
+import { DelayedError, UnrecoverableError, type Kv, type KvError } from '../../../src/index.js';
 import { CALL_KINDS } from '../../released/programs/kinds/all.js';
 import { HOLDERS } from '../../released/programs/kinds/holders.js';
 import type { CallKinds, CallKindSpec } from '../../released/programs/kinds/kind.js';
@@ -131,6 +131,26 @@ export function findLostLeases(load: Load, roundTripMs = 0): Promise<string[]> {
     applyConditions();
     await load(kv, sim);
     return [...signals].flatMap(([kind, { aborted }]) => (aborted || taken.has(kind) ? kind : []));
+  });
+}
+
+/**
+ * Rule 1 for the results of jobs that take a transaction. Returns the states of two jobs, of which
+ * one fails for good during a long burst of commits, and the other is postponed by an hour.
+ */
+export function findStatesOfEndedJobs(): Promise<unknown[]> {
+  return withConditions({ roundTripMs: 300 }, async (kv, sim, applyConditions) => {
+    const errors = [new UnrecoverableError('gone'), new DelayedError(3_600_000)];
+    const rival = (await sim.connect()).queue('q');
+    await rival.addMany([0, 1].map((data) => ({ data, id: `${data}` })));
+    const fail = (index: number) => sim.sleep(1_500).then(() => Promise.reject(errors[index]));
+    kv.queue<number>('q').work(fail, { concurrency: 2, leaseMs: LEASE_MS, onError() {} });
+    await sim.sleep(500);
+    applyConditions();
+    const states = sim.sleep(2_000).then(() => Promise.all(['0', '1'].map((id) => rival.get(id))));
+    const patient = kv.with({ timeoutMs: LONGEST_TIMEOUT_MS });
+    await collectErrorCodes(4_000, 4_000, (n) => patient.transaction().put(`${n}`, 'v').commit());
+    return (await states).map((job) => job?.state);
   });
 }
 

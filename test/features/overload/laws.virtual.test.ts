@@ -25,6 +25,7 @@ import {
   findSteadyLoadProblems,
   findLostLeases,
   findOvertakenCalls,
+  findStatesOfEndedJobs,
   withConditions,
 } from './laws.js';
 import { callAtRate } from './storm.js';
@@ -37,6 +38,11 @@ describe('other calls on its connection never cost a holder its lease', () => {
     test.each(Object.entries(LOADS))('each kind of lease is kept beside %s', async (_, load) => {
       expect(await findLostLeases(load, roundTripMs)).toEqual([]);
     });
+  });
+
+  test('the result of a job does not wait behind a burst of transactions', async () => {
+    const states = await findStatesOfEndedJobs();
+    expect(states).toEqual(['dead', 'delayed']);
   });
 
   test('with the planted defect that renewals share the window of other calls, a lease is lost', async () => {

@@ -16,6 +16,7 @@ import { commitConditionally } from '../../transactions/conditional-commit.js';
 import type { PatternContext } from '../pattern-context.js';
 import type { JobInsert } from './job-insert.js';
 import type { QueueKeys } from './job-record.js';
+import { putDueJob } from './job-runner.js';
 
 /** How much `addMany` has in flight: enough to fill messages and group commits. */
 const MAX_JOBS_IN_FLIGHT = 512;
@@ -42,7 +43,9 @@ export async function addJob<T>(
   if (!connection.hasConnected) await connection.waitUntilConnected(timeoutMs);
   if (insert.job.id !== undefined) return void (await joinCommit(context, keys, insert));
   const { key, record } = insert.createRecord();
-  await keys.jobs.put(key, record);
+  await (insert.result.state === 'waiting'
+    ? putDueJob(keys, key, record)
+    : keys.jobs.put(key, record));
 }
 
 function joinCommit<T>(

@@ -4,9 +4,11 @@
 // A runner has two loops. The main loop selects jobs, and offers each to the takers. The other loop
 // watches the queue, and wakes the main loop.
 
+import { AsyncResource } from 'node:async_hooks';
 import type { KvError } from '../../../core/errors.js';
 import { DELETE } from '../../api/delete.js';
 import { isTransient } from '../../api/failures.js';
+import { perConnection } from '../../connection/connection.js';
 import { readSendTime, type SendTime } from '../renewals.js';
 import { FULL_SCAN_INTERVAL_MS } from './full-scan-schedule.js';
 import type { JobValue } from './job-cache.js';
@@ -72,7 +74,28 @@ export interface ClaimedJob<T> {
   readonly leaseSendTime: SendTime;
 }
 
+/** The running runners of a connection, by the prefix of their queue. */
+const getRunners = perConnection(() => new Map<string, Set<JobRunner<unknown>>>());
+
+/**
+ * Stores a new job that is due. If a runner of this connection would run it next, the put is also
+ * its claim, which saves a watch's report and a compare-and-set.
+ */
+export function putDueJob<T>(
+  { connection, prefix, jobs }: QueueKeys<T>,
+  key: string,
+  record: JobRecord<T>,
+): Promise<unknown> {
+  for (const runner of getRunners(connection).get(prefix) ?? []) {
+    const storing = runner.putClaimed(jobs, key, record);
+    if (storing !== undefined) return storing;
+  }
+  return jobs.put(key, record);
+}
+
 export class JobRunner<T> {
+  /** The async context in which takers get their jobs, whoever has added them. */
+  readonly #scope = new AsyncResource('QuorateJobRunner');
   readonly #selector: JobSelector<T>;
   readonly #suspects: SuspectJobs<T>;
   /** A claim's id is this random prefix plus a counter, which is cheaper than a new random id. */
@@ -97,8 +120,37 @@ export class JobRunner<T> {
   }
 
   /** Resolves when the runner has stopped. Never rejects. */
-  run(): Promise<unknown> {
-    return Promise.all([this.#watchQueue(), this.#offerJobs(), this.#moveStrayKeys()]);
+  async run(): Promise<void> {
+    const { connection, prefix } = this.keys;
+    const runners = getRunners(connection).get(prefix) ?? new Set();
+    getRunners(connection).set(prefix, runners.add(this));
+    await Promise.all([this.#watchQueue(), this.#offerJobs(), this.#moveStrayKeys()]);
+    runners.delete(this);
+    if (runners.size === 0) getRunners(connection).delete(prefix);
+  }
+
+  /** See {@link putDueJob}. Returns undefined if the job is not wanted, and so not stored. */
+  putClaimed(
+    jobs: QueueKeys<T>['jobs'],
+    key: string,
+    record: JobRecord<T>,
+  ): Promise<void> | undefined {
+    const { takers, stopping } = this;
+    if (stopping.aborted || !takers.getDemand() || !this.#selector.isDrained) return undefined;
+    const adderScope = new AsyncResource('QuorateJobAdder');
+    let storing: Promise<void> | undefined;
+    const offer: JobOffer<T> = {
+      data: record.data,
+      claim: (terms, send) =>
+        this.#acquire(Buffer.from(key), record, terms, send, (claim) => {
+          storing = adderScope.runInAsyncScope(() => claim.create(jobs, record, terms));
+          return storing.then(() => true);
+          // A failure of the put is the adder's.
+        }).catch(() => undefined),
+      end: (isDeleted) => this.#release(key, isDeleted),
+    };
+    this.#scope.runInAsyncScope(() => takers.accept(offer));
+    return storing;
   }
 
   wake(): void {
@@ -148,18 +200,19 @@ export class JobRunner<T> {
         this.takers.report(await moveUnreadableJob(keys, { key, value, version }));
       else if (value.repeat) await addTick(keys, name);
       else if (value.follows && !(await this.#dropPredecessor(value.follows))) isBlocked = true;
-      else return this.#take({ key, value, version }, terms, send);
+      else {
+        const take = (job: JobClaim<T>) => send(() => job.take({ key, value, version }, terms));
+        return this.#acquire(key, value, terms, send, take);
+      }
       return undefined;
     };
     return {
       data: value instanceof UnreadableJob ? undefined : value.data,
       claim: isAlone ? (terms, send) => this.#suspects.runAlone(claim(terms, send)) : claim,
       end: (isDeleted) => {
-        const release = (): void => {
-          this.#selector.onJobEnded(name, isDeleted);
-          this.wake();
-        };
+        const release = () => this.#release(name, isDeleted);
         if (!isBlocked) return release();
+        // Look again later whether the predecessor has ended.
         this.#selector.onJobDeferred(name);
         this.wake();
         void keys.connection.pause(FULL_SCAN_INTERVAL_MS, stopping).then(release);
@@ -167,17 +220,23 @@ export class JobRunner<T> {
     };
   }
 
-  async #take(
-    found: FoundJob<JobRecord<T>>,
-    terms: ClaimTerms,
+  #release(name: string, isDeleted: boolean): void {
+    this.#selector.onJobEnded(name, isDeleted);
+    this.wake();
+  }
+
+  /** Returns the job if it may run. `write` stores the claim, and returns whether it has won. */
+  async #acquire(
+    key: Uint8Array,
+    record: JobRecord<T>,
+    { leaseMs, retries }: ClaimTerms,
     send: Send,
+    write: (claim: JobClaim<T>) => Promise<boolean>,
   ): Promise<ClaimedJob<T> | undefined> {
     const { connection } = this.keys;
-    const { key, value: record } = found;
-    const { leaseMs, retries } = terms;
     const claim = new JobClaim(this.keys, key, `${this.#claimPrefix}-${this.#claimCount++}`);
     let leaseSendTime = readSendTime(connection);
-    const hasWon = await send(() => claim.take(found, terms)).catch((error: KvError) => {
+    const hasWon = await write(claim).catch((error: KvError) => {
       // The claim may have taken effect and used up an attempt, so try to undo it. If that fails
       // too, the job becomes due when the lease expires.
       if (error.outcome === 'unknown')

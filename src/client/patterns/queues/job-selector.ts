@@ -55,6 +55,11 @@ export class JobSelector<T> {
     this.#watch = new JobWatch(keys, this.#cache, sharding);
   }
 
+  /** Whether a new job would be the next to run. */
+  get isDrained(): boolean {
+    return this.#ranges === undefined && this.#watch.isDrained;
+  }
+
   /**
    * Returns a due job, or the milliseconds to wait before calling again. Only a fast worker uses
    * ranges. For a slow worker, ranges would keep old jobs waiting and save little.

@@ -29,9 +29,13 @@ export class JobTransaction<T> {
     this.unreadable = tx.in(keys.unreadable);
   }
 
-  /** Runs `change` in a transaction of its own. It runs again after a conflict. */
-  static run<T, R>(keys: QueueKeys<T>, change: (tx: JobTransaction<T>) => Promise<R>): Promise<R> {
-    return keys.unreadable.transaction((tx) => change(new JobTransaction(keys, tx)));
+  /** Runs `change` in a transaction of its own. It runs again after a conflict. `through` has the request options. */
+  static run<T, R>(
+    keys: QueueKeys<T>,
+    change: (tx: JobTransaction<T>) => Promise<R>,
+    through = keys.ids,
+  ): Promise<R> {
+    return through.transaction((tx) => change(new JobTransaction(keys, tx)));
   }
 
   /** Returns the key under which the job or dead letter with this id is stored, if there is one. */

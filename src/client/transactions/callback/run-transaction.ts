@@ -39,7 +39,12 @@ export async function runTransaction<V, T>(
   // Under overload, reject the call now. The connection's window for commits would reject it too,
   // but only after the callback has made its reads.
   const timeoutMs = options.timeoutMs ?? view.profile.write.timeoutMs;
-  const rejection = rejectIfCommitsFull(view.connection, timeoutMs, firstRuns.count);
+  const { keepsLease } = view.profile.write;
+  const rejection = rejectIfCommitsFull(
+    view.connection,
+    { timeoutMs, keepsLease },
+    firstRuns.count,
+  );
   if (rejection !== undefined) return rejection;
   return runLinearizable(view, options, async (retry) => {
     const startRun = (source: PendingCommit) =>

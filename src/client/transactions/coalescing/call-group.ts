@@ -33,14 +33,15 @@ const OVERLOAD_ADVICE =
 /**
  * Returns a promise that rejects with OVERLOADED if the commit window accepts no new calls, and
  * otherwise undefined. `expectedCount` commits were accepted earlier, and have yet to reach the
- * window.
+ * window. A commit that ends a lease needs no permit.
  */
 export function rejectIfCommitsFull(
   connection: Connection,
-  timeoutMs: number,
+  { timeoutMs, keepsLease }: Pick<RequestPlan, 'timeoutMs' | 'keepsLease'>,
   expectedCount = 0,
 ): Promise<never> | undefined {
-  if (!getRequestState(connection).commits.rejects(timeoutMs, expectedCount)) return undefined;
+  if (keepsLease || !getRequestState(connection).commits.rejects(timeoutMs, expectedCount))
+    return undefined;
   return rejectAfterTurn(connection, createRejection(/* keyNames */ [], /* waitedMs */ 0));
 }
 
@@ -259,6 +260,7 @@ export class CallGroup<T = unknown, R = unknown> {
       zone: latestRetry.plan.zone,
       traceparent: this.first.retry.plan.traceparent,
       isIndependent: this.first.retry.plan.isIndependent,
+      keepsLease: this.first.retry.plan.keepsLease,
       timeoutMs: latestRetry.plan.timeoutMs,
       // A group that cannot reach its replicas must not hold up the commits of other keys.
       onWaitingForReplicas: (hasNoQuorum) => {
@@ -310,7 +312,8 @@ export class CallGroup<T = unknown, R = unknown> {
     try {
       const earlierWrites = this.#waitForEarlierWrites();
       if (earlierWrites !== undefined) await earlierWrites;
-      await (first.strategy.isCommit === true ? this.#runWithCommitPermit(work) : work());
+      const needsPermit = first.strategy.isCommit === true && !first.retry.plan.keepsLease;
+      await (needsPermit ? this.#runWithCommitPermit(work) : work());
     } catch (error) {
       if (!this.#isStopped) this.#handleFailure(error);
     }

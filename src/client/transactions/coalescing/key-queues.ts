@@ -38,7 +38,7 @@ export function enqueue<T, R>(
   const { timeoutMs } = retry.plan;
   // Under overload, reject the call now: if too many commits are waiting, or one of its queues is
   // full.
-  const rejection = strategy.isCommit ? rejectIfCommitsFull(connection, timeoutMs) : undefined;
+  const rejection = strategy.isCommit ? rejectIfCommitsFull(connection, retry.plan) : undefined;
   if (rejection !== undefined) return rejection;
   const fullName = names.find((name) => queues.rejects(name, timeoutMs));
   if (fullName !== undefined)
