@@ -58,12 +58,16 @@ const DEMOS: Record<string, (kv: Kv<string>) => Promise<void>> = {
 
   async nightly(kv) {
     const outbox = new EventEmitter();
-    let sent = 0;
-    const send = async () => void outbox.emit('sent', ++sent);
-    const instances = [1, 2, 3].map(() => nightlyDigest(kv, send));
-    await once(outbox, 'sent');
-    await Promise.all(instances.map((instance) => instance.stop()));
-    console.log(`3 instances have sent ${sent} digest`);
+    const sent: string[] = [];
+    const send = async (id: string) => void outbox.emit('sent', sent.push(id));
+    const everySecond = '* * * * * *';
+    const firstSent = once(outbox, 'sent');
+    const workers = await Promise.all([1, 2, 3].map(() => nightlyDigest(kv, send, everySecond)));
+    await firstSent;
+    await Promise.all(workers.map((worker) => worker.stop()));
+    await kv.queue('digest').remove('nightly');
+    const count = sent.filter((id) => id === sent[0]).length;
+    console.log(`3 instances have sent ${count} digest`);
   },
 
   async health(kv) {
