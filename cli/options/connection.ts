@@ -12,11 +12,7 @@ export async function withKv<T>(
   settings: Settings,
   use: (kv: Kv<Uint8Array>) => Promise<T>,
 ): Promise<T> {
-  const options = toClientOptions(settings);
-  // The SDK is imported lazily, so that commands that need no cluster (help, completion) do not pay
-  // for loading gRPC.
-  const { bytesCodec, connect } = await import('../../src/index.js');
-  const kv = await connect({ ...options, connectTimeoutMs: settings.timeoutMs, codec: bytesCodec });
+  const kv = await connectKv(settings);
   try {
     return await use(kv);
   } finally {
@@ -27,6 +23,15 @@ export async function withKv<T>(
     // `kvctl trace` sets `tracing`. This prints the trace of the requests that were made.
     await settings.tracing?.show(settings);
   }
+}
+
+/** Connects a client whose values are raw bytes. The caller must close it. */
+export async function connectKv(settings: Settings): Promise<Kv<Uint8Array>> {
+  const options = toClientOptions(settings);
+  // The SDK is imported lazily, so that commands that need no cluster (help, completion) do not pay
+  // for loading gRPC.
+  const { bytesCodec, connect } = await import('../../src/index.js');
+  return connect({ ...options, connectTimeoutMs: settings.timeoutMs, codec: bytesCodec });
 }
 
 /** Converts the global options to those of the SDK. */

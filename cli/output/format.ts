@@ -1,5 +1,5 @@
 // Formats durations, sizes, counts and lists for kvctl's human-readable output, and parses the
-// durations that users type.
+// durations and times that users type.
 
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
@@ -12,6 +12,17 @@ export function parseDurationMs(text: string): number | undefined {
   if (match === null) return undefined;
   const [, amount = '', unit = ''] = match;
   return Math.round(Number(amount) * (UNIT_MS[unit] as number));
+}
+
+const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:\d\d)$/;
+
+/** Returns undefined for an invalid time. Date.parse alone would accept February 30 as March 2. */
+export function parseIsoTime(text: string): number | undefined {
+  const day = ISO_TIME.exec(text)?.[1];
+  const timeMs = day === undefined ? Number.NaN : Date.parse(text);
+  const isValidDate =
+    !Number.isNaN(timeMs) && new Date(`${day}T00:00Z`).toISOString().startsWith(`${day}`);
+  return isValidDate ? timeMs : undefined;
 }
 
 /** Formats a duration as `850 ms`, `12 s`, `3 min 20 s` or `2 h 5 min`. */

@@ -76,6 +76,10 @@ export const ADVICE: readonly Advice[] = [
         'an interrupted --replace',
       ],
       'cli/commands/backup/restore.ts': keys('a way to set a key back'),
+      'cli/commands/coordination/queue-add.ts': [
+        'features/apps/queue-jobs-command',
+        'advises --replace',
+      ],
       'cli/commands/backup/restore-run.ts': keys('options that each do what they say'),
     },
   },

@@ -5,6 +5,7 @@ import { InvalidArgumentError } from 'commander';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import { MAX_WALL_MS } from '../../../src/core/records/version.js';
 import { parseTtlMs, TTL_RULE } from '../../options/settings.js';
+import { parseIsoTime } from '../../output/format.js';
 import { fieldOf } from './key-template.js';
 
 /** When a record expires: at a fixed time, or some time after it is stored. */
@@ -145,15 +146,4 @@ function toNumber(value: unknown): number | undefined {
   return typeof value === 'string' && /^\s*-?\d+(?:\.\d+)?\s*$/.test(value)
     ? Number(value)
     : undefined;
-}
-
-const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:\d\d)$/;
-
-/** Returns undefined for an invalid time. Date.parse alone would accept February 30 as March 2. */
-function parseIsoTime(text: string): number | undefined {
-  const day = ISO_TIME.exec(text)?.[1];
-  const timeMs = day === undefined ? Number.NaN : Date.parse(text);
-  const isValidDate =
-    !Number.isNaN(timeMs) && new Date(`${day}T00:00Z`).toISOString().startsWith(`${day}`);
-  return isValidDate ? timeMs : undefined;
 }

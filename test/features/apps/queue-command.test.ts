@@ -3,7 +3,7 @@
 // `errorView` turns its error into what the command would print as JSON.
 
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { applyToAll } from '../../../cli/commands/coordination/queue.js';
+import { applyToAll } from '../../../cli/commands/coordination/queue-changes.js';
 import { errorView, EXIT } from '../../../cli/output/failure.js';
 import { connect, KvError, type Kv, type Queue } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -58,11 +58,12 @@ test('status lists the queues of a namespace, with their counts and oldest jobs'
     {
       ...none,
       queue: 'mail',
+      namespace: 'shop/',
       waiting: 2,
       oldestId: 'older',
       oldestAgeMs: expect.any(Number) as number,
     },
-    { ...none, queue: 'mail/eu', delayed: 1 },
+    { ...none, queue: 'mail/eu', namespace: 'shop/', delayed: 1 },
   ]);
   // Outside the namespace, the queue is not found, and the command suggests the flag.
   expect((await run('status mail')).stderr).toContain('--namespace');
