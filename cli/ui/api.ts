@@ -6,9 +6,11 @@
 
 import type { Consistency } from '../../src/core/quorums/consistency.js';
 import type { CellRow, ToleranceRow, StalenessResult } from '../admin/view-types.js';
+import type { JobStateName } from '../operations/job-states.js';
 
 /** How often a visible page polls. Including response time, a change shows within a second. */
 export const POLL_INTERVAL_MS = 800;
+export const QUEUES_PER_PAGE = 25;
 
 /** The input and output of each call, by name. */
 export interface Calls {
@@ -38,6 +40,20 @@ export interface Calls {
    */
   put: (input: KeyTarget & { seen: SeenValue; base64: string; ttl: string }) => RequestResult;
   delete: (input: KeyTarget & { seen: SeenValue }) => RequestResult;
+  /** Searches the keys under `prefix` for queues, for a limited time. `next` is the next `from`. */
+  queues: (input: { prefix: KeyText; from: KeyText }) => {
+    queues: readonly QueueRef[];
+    next: KeyText | undefined;
+  };
+  /** Counts the jobs of each queue. While a result is null, the same call collects it later. */
+  queueCounts: (input: { queues: QueueRef[] }) => { counts: readonly (QueueCounts | null)[] };
+  /** Lists one page of jobs. `after` is the `next` of the previous page, or empty. */
+  jobs: (input: QueueRef & { state: JobStateName; after: string }) => {
+    rows: readonly JobRow[];
+    next: string | undefined;
+  };
+  /** Makes a dead letter a waiting job again. */
+  retryJob: (input: QueueRef & { id: string }) => void;
   /** Returns the state of the staleness probe, which measures how often reads are stale. */
   probe: (input: object) => ProbeState;
   startProbe: (input: { seconds: number }) => ProbeState;
@@ -263,6 +279,33 @@ export interface ReceiptRows {
     readonly reason?: string;
     readonly tookMs: number | undefined;
   }[];
+}
+
+export interface QueueRef {
+  namespace: string;
+  queue: string;
+}
+
+/** Has one of its two fields. */
+export interface QueueCounts {
+  readonly stats?: Readonly<Record<JobStateName, number>> & {
+    readonly oldestAgeMs: number;
+    readonly longestRunning: { readonly worker: string; readonly runningMs: number } | undefined;
+  };
+  readonly failure?: Failure;
+}
+
+export interface JobRow {
+  readonly id: string;
+  readonly attempts: number;
+  /** When the job is due, when its attempt began, or when it became a dead letter. */
+  readonly atMs: number | undefined;
+  /** The beginning of the data's JSON, or undefined if the job is unreadable. */
+  readonly preview: string | undefined;
+  readonly worker?: string;
+  readonly error?: string;
+  readonly cron?: string;
+  readonly timeZone?: string;
 }
 
 export interface ProbeState {

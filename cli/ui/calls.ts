@@ -6,7 +6,14 @@ import { CONSISTENCY_LEVELS } from '../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../src/core/records/version.js';
 import { refusalError, usageError } from '../output/failure.js';
 import type { EventCache } from '../admin/node-events.js';
-import type { Fault, CallInput, CallName, CallOutput } from './api.js';
+import { JOB_STATES } from '../operations/job-states.js';
+import {
+  QUEUES_PER_PAGE,
+  type Fault,
+  type CallInput,
+  type CallName,
+  type CallOutput,
+} from './api.js';
 import { buildOverview } from './cluster-overview.js';
 import type { ClusterPoller } from './cluster-poller.js';
 import { fetchCopies, readReplicaValue } from './replica-requests.js';
@@ -15,6 +22,7 @@ import { deleteKey, getKey, putKey } from './key-requests.js';
 import { KEY_TEXT_PATTERN } from './key-text.js';
 import type { LightLoad } from './light-load.js';
 import type { ProbeRunner } from './probe-runner.js';
+import type { QueueBrowser } from './queue-browser.js';
 import { fetchLogRows, fetchRequestRows, fetchTraceRows } from './diagnostics.js';
 import type { Dispatch } from './server.js';
 
@@ -31,6 +39,7 @@ interface CallDeps {
   readonly load: LightLoad;
   /** Runs the staleness probe, which measures how often reads miss the latest write. */
   readonly probe: ProbeRunner;
+  readonly queues: QueueBrowser;
   readonly local: LocalCluster | undefined;
   readonly readOnly: boolean;
 }
@@ -90,9 +99,15 @@ const fault = v.variant('kind', [
 const maxBytes = v.optional(integerBetween(0, MAX_READ_BYTES));
 const logFilter = { node: text, text, warningsOnly: v.boolean() };
 const traceId = v.pipe(text, v.regex(/^[\da-f]{32}$/i, 'must be 32 hexadecimal digits'));
+/** Text that is a part of a key, or encodes one. */
+const keyPart = v.pipe(v.string(), v.maxLength(MAX_KEY_TEXT_LENGTH));
+const queueRef = { namespace: keyPart, queue: keyPart };
+const queueRefs = v.pipe(v.array(v.strictObject(queueRef)), v.maxLength(QUEUES_PER_PAGE));
+const jobPage = { ...queueRef, state: v.picklist(JOB_STATES), after: keyPart };
 
 /** Creates the function through which the HTTP server dispatches every call. */
-export function createDispatcher({ poller, load, probe, local, readOnly }: CallDeps): Dispatch {
+export function createDispatcher(deps: CallDeps): Dispatch {
+  const { poller, load, probe, queues, local, readOnly } = deps;
   const requireLocalCluster = (): LocalCluster => {
     if (local !== undefined) return local;
     throw refusalError(
@@ -124,6 +139,10 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
     get: ['reads', target, (args) => getKey(poller, args)],
     put: ['changes', { ...target, seen, base64, ttl: text }, (args) => putKey(poller, args)],
     delete: ['changes', { ...target, seen }, (args) => deleteKey(poller, args)],
+    queues: ['reads', { prefix: key, from: key }, (args) => queues.search(args)],
+    queueCounts: ['reads', { queues: queueRefs }, (args) => queues.count(args)],
+    jobs: ['reads', jobPage, (args) => queues.listJobs(args)],
+    retryJob: ['changes', { ...queueRef, id: keyPart }, (args) => queues.retry(args)],
     probe: ['reads', {}, () => probe.state()],
     startProbe: [
       'changes',

@@ -1,7 +1,7 @@
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
 import type { Settings } from '../options/settings.js';
 
-const IDLE_TIMEOUT_MS = 5_000;
+export const IDLE_TIMEOUT_MS = 5_000;
 
 /**
  * Caches the web console's connections to the nodes, because a handshake costs a node more than a

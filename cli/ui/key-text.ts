@@ -26,6 +26,14 @@ export function decodeKeyText(text: KeyText): Uint8Array {
   return Uint8Array.from(parts.flat());
 }
 
+export function stringToKeyText(text: string): KeyText {
+  return encodeKeyText(new TextEncoder().encode(text));
+}
+
+export function keyTextToString(text: KeyText = ''): string {
+  return new TextDecoder('utf-8', { ignoreBOM: true }).decode(decodeKeyText(text));
+}
+
 /**
  * Matches the encoded form of one unit of display text. The alternatives are, in order:
  *

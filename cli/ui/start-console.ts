@@ -8,6 +8,7 @@ import { ClusterPoller } from './cluster-poller.js';
 import { ConnectionCache } from './connection-cache.js';
 import { LightLoad } from './light-load.js';
 import { ProbeRunner } from './probe-runner.js';
+import { QueueBrowser } from './queue-browser.js';
 import { startServer } from './server.js';
 import { listenForInterrupt } from '../process/interruption.js';
 import { ignoreServerSignals } from '../process/server-signals.js';
@@ -33,7 +34,15 @@ export async function startConsole(
   // The user can switch on demo traffic (`load`), and measure how often reads are stale (`probe`).
   const load = new LightLoad(poller);
   const probe = new ProbeRunner(poller);
-  const dispatch = createDispatcher({ poller, load, probe, local, readOnly: readOnly === true });
+  const queues = new QueueBrowser(settings);
+  const dispatch = createDispatcher({
+    poller,
+    load,
+    probe,
+    queues,
+    local,
+    readOnly: readOnly === true,
+  });
   const server = await startServer(port, dispatch);
   return {
     address: server.address,
@@ -41,6 +50,7 @@ export async function startConsole(
       server.close();
       load.setEnabled(false);
       await probe.stop();
+      await queues.close();
       connections.close();
     },
   };

@@ -85,6 +85,8 @@ interface RefreshOptions<N extends CallName> {
   readonly everyMs?: (data: CallOutput<N>) => number | undefined;
   /** A value that changes whenever the data may have changed. Each change repeats the query. */
   readonly fingerprint?: string | number | undefined;
+  /** For expensive calls: user actions, a page that becomes visible and failures repeat nothing. */
+  readonly isManual?: boolean;
 }
 
 /**
@@ -115,11 +117,13 @@ export function useLiveQuery<N extends CallName>(
     let isInFlight = false;
     let needsAnotherCall = false;
     let isDisposed = false;
+    let isPostponed = false;
     const fetchData = async (): Promise<void> => {
       // A call in flight may return outdated data, so another call must follow it. If no call is in
       // flight, the flag is cleared.
       needsAnotherCall = isInFlight;
-      if (isInFlight || isDisposed || document.hidden) return;
+      isPostponed = document.hidden;
+      if (isInFlight || isDisposed || isPostponed) return;
       clearTimeout(timer);
       isInFlight = true;
       const startedAtMs = performance.now();
@@ -131,7 +135,8 @@ export function useLiveQuery<N extends CallName>(
       const tookMs = performance.now() - startedAtMs;
       cooldownUntilMs = startedAtMs + ((data as Partial<Throttled> | undefined)?.cooldownMs ?? 0);
       if (needsAnotherCall) return refreshAfterCooldown();
-      const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
+      const retryMs = refresh.isManual ? undefined : RETRY_MS;
+      const everyMs = data ? refresh.everyMs?.(data) : retryMs;
       if (everyMs === undefined) return;
       // A slow call is followed by a pause too, so that it does not keep the nodes busy.
       refreshAfterCooldown(Math.max(everyMs - tookMs, Math.min(tookMs, everyMs)));
@@ -143,14 +148,15 @@ export function useLiveQuery<N extends CallName>(
     };
     // While a call is in flight, `refreshNow` sends nothing and only sets `needsAnotherCall`.
     requestRefresh.current = () => (isInFlight ? refreshNow() : refreshAfterCooldown());
-    actionListeners.add(refreshNow);
-    document.addEventListener('visibilitychange', refreshNow);
+    const onVisibilityChange = () => (isPostponed || !refresh.isManual) && refreshNow();
+    if (!refresh.isManual) actionListeners.add(refreshNow);
+    document.addEventListener('visibilitychange', onVisibilityChange);
     refreshNow();
     return () => {
       isDisposed = true;
       clearTimeout(timer);
       actionListeners.delete(refreshNow);
-      document.removeEventListener('visibilitychange', refreshNow);
+      document.removeEventListener('visibilitychange', onVisibilityChange);
     };
   }, [name, inputJson]);
   const isLoading = last.inputJson !== inputJson;

@@ -6,6 +6,7 @@ import type { Failure, CollectedRows, KeyText, CallName, CallOutput } from '../a
 import { fromDisplayKey, toDisplayKey } from '../key-text.js';
 import type { LiveQuery } from './calls.js';
 import { displaySecond, toSentence } from './format.js';
+import { replaceParams } from './router.js';
 
 /** The severity of a status, which determines its color and icon. */
 export type Tone = 'good' | 'warn' | 'bad' | 'idle';
@@ -154,6 +155,53 @@ export function QueryResult<N extends CallName>(props: {
   const { data, failure } = props.live;
   if (failure) return <FailureState failure={failure} />;
   return data ? <>{props.children(data)}</> : <Loading />;
+}
+
+/** Like `QueryResult`, for a query that only the user repeats. It shows no data of an earlier input. */
+export function ManualResult<N extends CallName>(props: {
+  live: LiveQuery<N>;
+  /** The advice if the role does not allow the call. */
+  ifForbidden: string;
+  children: (data: CallOutput<N>) => ComponentChildren;
+}) {
+  const { data, failure, isLoading } = props.live;
+  if (failure === undefined) return data && !isLoading ? <>{props.children(data)}</> : <Loading />;
+  const advice = failure.code === 'FORBIDDEN' ? props.ifForbidden : failure.advice;
+  return <FailureNotice failure={{ ...failure, advice }} />;
+}
+
+/**
+ * The footer of a paged list, which sets the URL's `from`. Give it a `key` that changes with the
+ * list, so that it forgets the previous pages.
+ */
+export function Pager(
+  props: { from: string; next: string | undefined; isLoading?: boolean } & Children,
+) {
+  const { from, next } = props;
+  const [previousPages, setPreviousPages] = useState<readonly string[]>([]);
+  const goToPage = (to: string | undefined, earlierPages: readonly string[]) => {
+    setPreviousPages(earlierPages);
+    replaceParams({ from: to });
+  };
+  return (
+    <footer class="row">
+      <span class="grow muted clipped">{props.children}</span>
+      <button
+        disabled={from === ''}
+        onClick={() => goToPage(previousPages.at(-1), previousPages.slice(0, -1))}
+      >
+        {from !== '' && previousPages.length === 0 ? 'First' : 'Previous'}
+      </button>
+      <button
+        disabled={next === undefined}
+        onClick={() => {
+          if (!props.isLoading) goToPage(next, [...previousPages, from]);
+        }}
+      >
+        Next
+      </button>
+    </footer>
+  );
 }
 
 interface ChoiceProps<T> {

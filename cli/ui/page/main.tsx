@@ -11,12 +11,14 @@ import { clusterHealth } from './cluster/health.js';
 import { ConsistencyView } from './consistency-view.js';
 import { KeysView } from './keys/keys-view.js';
 import { EmptyState, Loading, MaybeOutdated, StatusBadge, FailureState } from './components.js';
+import { QueuesView } from './queues/queues-view.js';
 import { RequestsView } from './requests-view.js';
 import { Tour } from './tour.js';
 
 const VIEWS = new Map<string, readonly [title: string, ComponentType<ViewProps>]>([
   ['cluster', ['Cluster', ClusterView]],
   ['keys', ['Keys', KeysView]],
+  ['queues', ['Queues', QueuesView]],
   ['consistency', ['Consistency', ConsistencyView]],
   ['requests', ['Requests', RequestsView]],
 ]);

@@ -2,7 +2,7 @@
 // logs and traces.
 
 import { POLL_INTERVAL_MS, type LogRow, type RequestRow } from '../api.js';
-import { decodeKeyText, encodeKeyText, toDisplayKey } from '../key-text.js';
+import { keyTextToString, stringToKeyText, toDisplayKey } from '../key-text.js';
 import { buildUrl, replaceParams, type ViewProps } from './router.js';
 import { useLiveQuery } from './calls.js';
 import { displayMs, NONE, displayTime } from './format.js';
@@ -95,7 +95,7 @@ function Requests({ failed }: { failed: boolean }) {
 }
 
 function Log({ cluster, params: { node = '', text = '', severity } }: ViewProps) {
-  const filter = new TextDecoder().decode(decodeKeyText(text));
+  const filter = keyTextToString(text);
   const warningsOnly = severity !== undefined;
   const live = useLiveQuery('log', { node, text: filter, warningsOnly }, POLLING);
   const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
@@ -119,9 +119,7 @@ function Log({ cluster, params: { node = '', text = '', severity } }: ViewProps)
         placeholder="Filter"
         maxLength={256}
         value={filter}
-        onInput={({ currentTarget: { value } }) =>
-          replaceParams({ text: encodeKeyText(new TextEncoder().encode(value)) })
-        }
+        onInput={({ currentTarget: { value } }) => replaceParams({ text: stringToKeyText(value) })}
       />
     </>
   );

@@ -11,11 +11,12 @@ import { decodeKeyText, encodeKeyText } from '../key-text.js';
  *
  * - `token`: the console's access token.
  * - `node`: the selected node.
- * - `prefix`, `from`: the folder of the key list, and the first key of its page.
+ * - `prefix`, `from`: the prefix of the listed keys or queues, and where the list's page begins.
  * - `key`: the selected key.
  * - `via`, `level`: the coordinator and consistency level of the user's requests.
  * - `draft`: a value with which to open the editor.
  * - `new`: opens the form for a new key.
+ * - `namespace`, `queue`, `state`: the selected queue, and the state of its listed jobs.
  * - `tab`, `id`: the tab of the Requests view, and the trace to show.
  * - `text`, `severity`: the filters of the log, besides `node`.
  */
@@ -30,6 +31,9 @@ export type RouteParams = Partial<
     | 'level'
     | 'draft'
     | 'new'
+    | 'namespace'
+    | 'queue'
+    | 'state'
     | 'tab'
     | 'id'
     | 'text'

@@ -128,7 +128,7 @@ test('each console has a token of its own, and the error for a port in use names
 test('a read-only console reads, and refuses every call that changes something', async () => {
   await using ui = await openConsole(settingsWith(adminIdentity), { readOnly: true });
   expect(await ui.call('cluster', {})).toMatchObject({ readOnly: true });
-  for (const name of ['put', 'delete', 'fault', 'load', 'startProbe', 'stopProbe']) {
+  for (const name of ['put', 'delete', 'retryJob', 'fault', 'load', 'startProbe', 'stopProbe']) {
     expect((await ui.send(`/api/${name}`)).body).toContain('READ_ONLY');
   }
 });

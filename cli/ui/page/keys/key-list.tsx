@@ -7,7 +7,7 @@ import { toDisplayKey } from '../../key-text.js';
 import { urlWithParams, replaceParams, type ViewProps } from '../router.js';
 import { useLiveQuery } from '../calls.js';
 import { displayTime } from '../format.js';
-import { QueryResult, EmptyState, Card, KeyInput, handleSubmit } from '../components.js';
+import { QueryResult, EmptyState, Card, KeyInput, Pager, handleSubmit } from '../components.js';
 
 /** A key is highlighted for this long after it was written. */
 const JUST_WRITTEN_MS = 2_000;
@@ -25,13 +25,6 @@ export function KeyList({ cluster, params }: ViewProps) {
     { prefix, from, via },
     { fingerprint, everyMs: msUntilRefresh },
   );
-  /** The start keys of the previous pages, for the Previous button. */
-  const [previousPages, setPreviousPages] = useState<readonly KeyText[]>([]);
-  useEffect(() => setPreviousPages([]), [prefix]);
-  const goToPage = (to: KeyText | undefined, earlierPages: readonly KeyText[]) => {
-    setPreviousPages(earlierPages);
-    replaceParams({ from: to });
-  };
   const list = useRef<HTMLUListElement>(null);
   // Another page or folder is shown from its top. A refresh of the same one keeps the position.
   useLayoutEffect(() => {
@@ -107,23 +100,9 @@ export function KeyList({ cluster, params }: ViewProps) {
           )
         }
       </QueryResult>
-      <footer class="row">
-        <span class="grow muted">{live.data && `Listed from ${live.data.via}`}</span>
-        <button
-          disabled={from === ''}
-          onClick={() => goToPage(previousPages.at(-1), previousPages.slice(0, -1))}
-        >
-          {from !== '' && previousPages.length === 0 ? 'First' : 'Previous'}
-        </button>
-        <button
-          disabled={next === undefined}
-          onClick={() => {
-            if (!live.isLoading) goToPage(next, [...previousPages, from]);
-          }}
-        >
-          Next
-        </button>
-      </footer>
+      <Pager key={prefix} from={from} next={next} isLoading={live.isLoading}>
+        {live.data && `Listed from ${live.data.via}`}
+      </Pager>
     </Card>
   );
 }
