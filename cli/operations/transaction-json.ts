@@ -3,12 +3,13 @@
 // Each line is one operation: `check` is a condition on a key, `put` and `del` write a key, `add`
 // adds a job to a queue, and `append` adds events to a stream.
 
-import type { AddOptions, AddResult, JobState } from '../../src/client/api/types/queues.js';
+import type { AddOptions, AddResult, JobState, NewJob } from '../../src/client/api/types/queues.js';
 import type { JobInsert } from '../../src/client/patterns/queues/job-insert.js';
 import type { Append } from '../../src/client/patterns/streams/append.js';
 import type { TransactionBuilder } from '../../src/client/transactions/builder.js';
 import { toLatin1 } from '../../src/core/bytes.js';
 import { invalidArgument, KvError } from '../../src/core/errors.js';
+import { MAX_TTL_MS } from '../../src/core/limits.js';
 import { formatVersion, parseVersion, type Version } from '../../src/core/records/version.js';
 import { MAX_TRANSACTION_KEYS } from '../../src/core/transactions/transaction.js';
 import type { Appended, Kv, Queue, Stream, Transaction } from '../../src/index.js';
@@ -17,13 +18,15 @@ import type { InputRecord } from '../input/input-record.js';
 import { inNamespace } from '../options/connection.js';
 import { parseTtlMs, TTL_RULE } from '../options/settings.js';
 import { jsonToBytes } from '../output/byte-text.js';
+import { formatIsoTime } from '../output/entry-view.js';
 import { usageError } from '../output/failure.js';
-import { formatItems, parseDurationMs } from '../output/format.js';
+import { formatItems, parseDurationMs, parseIsoTime } from '../output/format.js';
 import type { PlannedWrite } from '../output/preview.js';
 import { parseOperation, readOperations } from './batch-line.js';
 import { findJsonLoss } from './json-loss.js';
 
 export const OPERATION_NAMES = '"check", "put", "del", "add" or "append"';
+export const ISO_TIME_RULE = 'an ISO 8601 time with a time zone, as in 2026-11-22T18:00:00.000Z';
 
 type AddedJob = AddResult<JobState | 'done'>;
 
@@ -151,21 +154,12 @@ export class JsonTransaction {
     this.transaction.check(keyBytes, expected);
   }
 
-  /** `keepId` is how long the job's id stays in use after the job has succeeded. */
-  #addJob({ queue, namespace, data, id, delay = '0s', keepId, ...rest }: Fields): void {
-    rejectFields('add', rest);
+  #addJob({ queue, namespace, ...fields }: Fields): void {
     const name = requireText('queue', queue);
     const target = this.#inNamespace(namespace).queue(name);
-    if (data === undefined) throw invalidArgument('data', 'is required');
-    const delayMs = parseDurationMs(requireText('delay', delay));
-    if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');
-    const keepIdMs = keepId === undefined ? 0 : parseTtlMs(requireText('keepId', keepId));
-    if (keepIdMs === undefined) throw invalidArgument('keepId', `must be ${TTL_RULE}`);
-    if (keepIdMs > 0 && id === undefined) throw invalidArgument('keepId', 'requires id');
-    const options = { id: id === undefined ? id : requireText('id', id), delayMs, keepIdMs };
+    const { data, ...options } = parseJob(fields);
     this.#jobs.push(addJob(this.transaction, target, data, options));
-    const condition = id === undefined ? '' : `, unless the id ${JSON.stringify(id)} is in use`;
-    this.inserts.push(`add a job to the queue ${JSON.stringify(name)}${condition}`);
+    this.inserts.push(describeAdd(name, options));
   }
 
   /** `expected` is the length that the stream must have before the append. */
@@ -188,6 +182,47 @@ export class JsonTransaction {
   #inNamespace(namespace: unknown = ''): Kv<Uint8Array> {
     return inNamespace(this.kv, requireText('namespace', namespace));
   }
+}
+
+/**
+ * Parses the JSON form of a job. The SDK checks the fields that have the names of its options.
+ * `keepId` is how long the job's id stays in use after the job has succeeded.
+ */
+export function parseJob(fields: Fields): NewJob<unknown> {
+  const { data, id, delay = '0s', runAt, keepId, replace, cron, timeZone, ...rest } = fields;
+  rejectFields('add', rest);
+  if (data === undefined) throw invalidArgument('data', 'is required');
+  const delayMs = parseDurationMs(requireText('delay', delay));
+  if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');
+  if (delayMs > MAX_TTL_MS)
+    throw invalidArgument('delay', `must be at most ${MAX_TTL_MS / 86_400_000}d`);
+  const keepIdMs = keepId === undefined ? 0 : parseTtlMs(requireText('keepId', keepId));
+  if (keepIdMs === undefined) throw invalidArgument('keepId', `must be ${TTL_RULE}`);
+  if (keepIdMs > 0 && id === undefined) throw invalidArgument('keepId', 'requires id');
+  if (replace !== undefined && typeof replace !== 'boolean')
+    throw invalidArgument('replace', 'must be true or false');
+  return {
+    data,
+    id: optionalText('id', id),
+    delayMs,
+    runAt: runAt === undefined ? undefined : requireTime('runAt', runAt),
+    keepIdMs,
+    replace,
+    cron: optionalText('cron', cron),
+    timeZone: optionalText('timeZone', timeZone),
+  };
+}
+
+function describeAdd(queue: string, options: AddOptions): string {
+  const { id, runAt, replace, cron, timeZone = 'UTC' } = options;
+  const quotedId = JSON.stringify(id);
+  const parts = [`add a job to the queue ${JSON.stringify(queue)}`];
+  if (runAt !== undefined) parts.push(`due at ${formatIsoTime(Number(runAt))}`);
+  if (cron !== undefined) parts.push(`repeating at ${JSON.stringify(cron)} in ${timeZone}`);
+  if (replace) parts.push(`replacing any job with the id ${quotedId}`);
+  else if (cron !== undefined) parts.push(`replacing any different job with the id ${quotedId}`);
+  else if (id !== undefined) parts.push(`unless the id ${quotedId} is in use`);
+  return parts.join(', ');
 }
 
 /**
@@ -223,6 +258,16 @@ function getLastInsert(transaction: Transaction<Uint8Array>): unknown {
 function requireText(field: string, value: unknown): string {
   if (typeof value === 'string') return value;
   throw invalidArgument(field, value === undefined ? 'is required' : 'must be text');
+}
+
+function optionalText(field: string, value: unknown): string | undefined {
+  return value === undefined ? undefined : requireText(field, value);
+}
+
+function requireTime(field: string, value: unknown): Date {
+  const timeMs = typeof value === 'string' ? parseIsoTime(value) : undefined;
+  if (timeMs === undefined) throw invalidArgument(field, `must be ${ISO_TIME_RULE}`);
+  return new Date(timeMs);
 }
 
 function rejectFields(op: string, fields: Fields): void {
