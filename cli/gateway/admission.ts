@@ -1,7 +1,7 @@
 // Admission control: the limits on what a gateway has in flight, and how its identities share them.
 //
 // An identity is a certificate with which the gateway acts for some of its HTTP clients. A *long
-// request* is a watch, or a wait for a lock or a job. A *blocked stream* is a watch whose client
+// request* is a watch, or a wait for a lock, job or queue. A *blocked stream* is a watch whose client
 // does not read fast enough.
 
 import type { ServerResponse } from 'node:http';

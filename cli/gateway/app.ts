@@ -15,6 +15,7 @@ import { JOB_ROUTES } from './routes/jobs.js';
 import { KEY_ROUTES } from './routes/keys.js';
 import { LOCK_ROUTES } from './routes/locks.js';
 import { createOpenApiRoute, HEALTH_ROUTES, type PublicRoute } from './routes/public.js';
+import { QUEUE_ROUTES } from './routes/queues.js';
 import { SNAPSHOT_ROUTE } from './routes/snapshot.js';
 import { STREAM_ROUTES } from './routes/streams.js';
 import { TRANSACTION_ROUTE } from './routes/transactions.js';
@@ -32,6 +33,7 @@ const DATA_ROUTES: readonly HttpRoute[] = [
   SNAPSHOT_ROUTE,
   COUNTER_ROUTE,
   ...LOCK_ROUTES,
+  ...QUEUE_ROUTES,
   ...JOB_ROUTES,
   ...STREAM_ROUTES,
 ];

@@ -1,6 +1,6 @@
 // One HTTP request and its response: who sent the request, how much of the gateway's limits it
 // holds, and how it ended. `app.ts` calls `admit`, then the route's handler, and finally `finish`.
-// A *long request* is a watch, or a wait for a lock or a job. An *identity* is a certificate with
+// A *long request* is a watch, or a wait for a lock, job or queue. An *identity* is a certificate with
 // which the gateway acts for the request, chosen by the request's token.
 
 import { once } from 'node:events';

@@ -148,7 +148,8 @@ export function validate<T>(
   const result = v.safeParse(schema, input, { abortEarly: true });
   if (result.success) return result.output;
   const [issue] = result.issues;
-  const name = `${namePrefix}${v.getDotPath(issue) ?? ''}`;
+  const path = v.getDotPath(issue);
+  const name = path === null ? namePrefix.replace(/\.$/, '') : `${namePrefix}${path}`;
   // This is how Valibot reports a field that the schema does not have.
   if (issue.expected === 'never') throw invalidArgument(name, 'is not supported by this request');
   throw invalidArgument(name, issue.input === undefined ? 'is required' : issue.message);

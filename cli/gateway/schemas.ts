@@ -5,12 +5,12 @@
 // not be valid UTF-8.
 
 import * as v from 'valibot';
-import { decodeText } from '../../src/client/internal.js';
+import { decodeText, JOB_STATES } from '../../src/client/internal.js';
 import { MAX_TTL_MS } from '../../src/core/limits.js';
 import { CONSISTENCY_LEVELS, type Consistency } from '../../src/core/quorums/consistency.js';
 import { parseVersion } from '../../src/core/records/version.js';
-import { parseDurationMs } from '../output/format.js';
-import { OPERATION_NAMES } from '../operations/transaction-json.js';
+import { parseDurationMs, parseIsoTime } from '../output/format.js';
+import { ISO_TIME_RULE, OPERATION_NAMES } from '../operations/transaction-json.js';
 
 /**
  * Creates the schema of a parameter. `parse` returns undefined for invalid text, and `rule` then
@@ -79,6 +79,15 @@ export const PAGE_LIMIT = v.optional(integer(1, 1_000), '100');
 /** The position of an event in a stream. */
 export const POSITION = integer(0, Number.MAX_SAFE_INTEGER);
 export const TTL = duration(1, MAX_TTL_MS);
+export const DELAY = duration(0, MAX_TTL_MS);
+export const TIME = parameter(
+  `${ISO_TIME_RULE} (write + as %2B)`,
+  (input) => {
+    const timeMs = parseIsoTime(input);
+    return timeMs === undefined ? undefined : new Date(timeMs);
+  },
+  { type: 'string', format: 'date-time' },
+);
 export const CONSISTENCY = consistency(CONSISTENCY_LEVELS);
 export const SCAN_CONSISTENCY = consistency(
   CONSISTENCY_LEVELS.filter((level) => level !== 'LINEARIZABLE'),
@@ -117,7 +126,7 @@ export const LOCK = v.object({ token: v.string(), validForMs: JSON_INTEGER });
 export const ADDED_JOB = v.object({
   id: v.string(),
   added: v.boolean(),
-  state: v.picklist(['waiting', 'delayed', 'running', 'dead', 'done']),
+  state: v.picklist([...JOB_STATES, 'done']),
 });
 export const JOB = v.object({
   id: v.string(),
@@ -125,10 +134,37 @@ export const JOB = v.object({
   attempt: JSON_INTEGER,
   receipt: v.string(),
 });
+/** A stored job or dead letter. `data` is missing if the job is unreadable. */
+export const JOB_INFO = v.object({
+  id: v.string(),
+  state: v.picklist(JOB_STATES),
+  data: v.optional(v.unknown()),
+  attempts: JSON_INTEGER,
+  worker: OPTIONAL_STRING,
+  error: OPTIONAL_STRING,
+  cron: OPTIONAL_STRING,
+  timeZone: OPTIONAL_STRING,
+  runAt: OPTIONAL_STRING,
+  startedAt: OPTIONAL_STRING,
+  failedAt: OPTIONAL_STRING,
+});
 export const APPENDED = v.object({ length: JSON_INTEGER });
 
 const DURATION_FIELD = v.optional(v.string('must be a duration with a unit, such as "30s"'));
 const TEXT_FIELD = v.optional(v.string('must be text'));
+const JOB_OPTION_FIELDS = {
+  id: TEXT_FIELD,
+  delay: DURATION_FIELD,
+  runAt: v.optional(v.string(`must be ${ISO_TIME_RULE}`)),
+  keepId: DURATION_FIELD,
+  replace: v.optional(v.boolean('must be true or false')),
+  cron: TEXT_FIELD,
+  timeZone: TEXT_FIELD,
+};
+export const NEW_JOB = v.strictObject(
+  { data: v.unknown(), ...JOB_OPTION_FIELDS },
+  'must be an object',
+);
 /** The fields of a transaction's operation. `JsonTransaction` checks which belong together. */
 export const OPERATION = v.strictObject(
   {
@@ -144,9 +180,7 @@ export const OPERATION = v.strictObject(
     namespace: TEXT_FIELD,
     queue: TEXT_FIELD,
     data: v.optional(v.unknown()),
-    id: TEXT_FIELD,
-    delay: DURATION_FIELD,
-    keepId: DURATION_FIELD,
+    ...JOB_OPTION_FIELDS,
     stream: TEXT_FIELD,
     events: v.optional(v.array(v.unknown(), 'must be an array')),
     expected: v.optional(JSON_INTEGER),
@@ -189,6 +223,8 @@ export const NAMED_SCHEMAS = {
   Written: WRITTEN,
   Lock: LOCK,
   Job: JOB,
+  JobInfo: JOB_INFO,
+  NewJob: NEW_JOB,
   Operation: OPERATION,
   Problem: PROBLEM,
   WatchEvent: WATCH_EVENT,

@@ -6,6 +6,7 @@ export { perConnection } from './connection/connection.js';
 export { viewOf } from './keys/view.js';
 
 // Values and failures, interpreted as the SDK does.
+export { withErrorPath } from './api/checks.js';
 export { decodeText, parseJsonFields } from './api/codecs/codec.js';
 export { isTransient, toPartialFailure } from './api/failures.js';
 
@@ -31,6 +32,7 @@ export {
   MAX_WORKER_NAME_BYTES,
   MIN_JOB_LEASE_MS,
 } from './patterns/queues/job-terms.js';
+export { JOB_STATES } from './patterns/queues/inspect-jobs.js';
 export { claimJob } from './patterns/queues/job-dispatcher.js';
 export { BOOKKEEPING_BYTES } from './patterns/queues/job-record.js';
 export { getQueueAdmin } from './patterns/queues/queue.js';

@@ -1,4 +1,4 @@
-// The routes that add jobs and run them. They share queues with the SDK's workers.
+// The routes with which a worker runs jobs. It shares its queue with the SDK's workers.
 //
 // A worker claims a job for the time of a lease, and gets a *receipt*, which it passes back to
 // extend or finish the job. A request with an Idempotency-Key commits together with a *marker*: a
@@ -6,8 +6,8 @@
 
 import * as v from 'valibot';
 import {
-  BOOKKEEPING_BYTES,
   claimJob,
+  decodeText,
   DEFAULT_BACKOFF_MS,
   DEFAULT_JOB_LEASE_MS,
   DEFAULT_RETRIES,
@@ -15,22 +15,21 @@ import {
   getQueueAdmin,
   MAX_BACKOFF_MS,
   MAX_JOB_LEASE_MS,
+  MAX_WORKER_NAME_BYTES,
   MIN_JOB_LEASE_MS,
   parseReceipt,
   RemoteJob,
-  viewOf,
 } from '../../../src/client/internal.js';
 import { invalidArgument } from '../../../src/core/errors.js';
-import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../../src/core/limits.js';
-import type { Kv } from '../../../src/index.js';
-import { inNamespace } from '../../options/connection.js';
-import { addJob } from '../../operations/transaction-json.js';
+import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
+import type { HttpCall } from '../http-call.js';
 import { markerOf } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, type HttpRoute } from '../route.js';
 import {
-  ADDED_JOB,
+  DELAY,
   duration,
+  FLAG,
   IDEMPOTENCY_KEY,
   integer,
   JOB,
@@ -38,11 +37,15 @@ import {
   NAME_PARAMETERS,
   parameter,
   TEXT,
-  TTL,
 } from '../schemas.js';
-import { conditionError, eitherSignal, parseJsonBody } from './shared.js';
+import { eitherSignal, getQueue } from './shared.js';
 
 const LEASE = duration(MIN_JOB_LEASE_MS, MAX_JOB_LEASE_MS);
+const WORKER = parameter(`UTF-8 text of 1 to ${MAX_WORKER_NAME_BYTES} bytes`, (input) =>
+  input !== '' && input.length <= MAX_WORKER_NAME_BYTES
+    ? decodeText(Buffer.from(input, 'latin1'))
+    : undefined,
+);
 const RECEIPT_PARAMETERS = {
   ...NAME_PARAMETERS,
   receipt: parameter('the receipt of a claim', parseReceipt),
@@ -51,52 +54,18 @@ const STALE_RECEIPT_STATUS = { 409: 'LOST: the job has ended, or another worker 
 
 export const JOB_ROUTES: readonly HttpRoute[] = [
   defineRoute({
-    id: 'addJob',
-    method: 'POST',
-    path: '/v1/queues/{name}',
-    summary:
-      'Add a job whose data is the body. Has no effect while a job or dead letter has the same id, and for keepId after that job has succeeded.',
-    parameters: {
-      ...NAME_PARAMETERS,
-      id: v.optional(TEXT),
-      delay: v.optional(duration(0, MAX_TTL_MS), '0s'),
-      keepId: v.optional(TTL),
-      'idempotency-key': IDEMPOTENCY_KEY,
-    },
-    body: v.unknown(),
-    response: ADDED_JOB,
-    async handle(kv, parameters, call) {
-      const { name, namespace, id, delay: delayMs, keepId: keepIdMs } = parameters;
-      if (keepIdMs !== undefined && id === undefined)
-        throw invalidArgument('keepId', 'requires id');
-      // The job's other fields take up to `BOOKKEEPING_BYTES` of the stored value.
-      const body = await call.readBody(
-        viewOf(kv).connection.limits.maxValueBytes - BOOKKEEPING_BYTES,
-      );
-      const queue = inNamespace(kv, namespace).queue(name);
-      const [data, options] = [parseJsonBody(body), { id, delayMs, keepIdMs }];
-      const marker = markerOf(kv, parameters, call, body);
-      if (marker === undefined) return queue.tryAdd(data, options);
-      const transaction = kv.transaction();
-      const getResult = addJob(transaction, queue, data, options);
-      const { result } = await marker.commit(transaction, getResult, (failure) =>
-        conditionError(409, failure.key, failure),
-      );
-      return result;
-    },
-  }),
-  defineRoute({
     id: 'claimJob',
     method: 'POST',
     path: '/v1/jobs/{name}',
     summary:
-      'Claim a job for the time of the lease. It is retried after a backoff that doubles, and then becomes a dead letter.',
+      'Claim a job for the time of the lease. It is retried after a backoff that doubles, and then becomes a dead letter. The running job shows the name in worker, by default the identity and address of the caller.',
     parameters: {
       ...NAME_PARAMETERS,
       lease: v.optional(LEASE, `${DEFAULT_JOB_LEASE_MS / 1_000}s`),
       wait: v.optional(duration(0, MAX_TIMEOUT_MS), '0s'),
       retries: v.optional(integer(0, 1_000_000), String(DEFAULT_RETRIES)),
       backoff: v.optional(duration(0, MAX_BACKOFF_MS), `${DEFAULT_BACKOFF_MS / 1_000}s`),
+      worker: v.optional(WORKER),
       'idempotency-key': IDEMPOTENCY_KEY,
     },
     response: JOB,
@@ -106,6 +75,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     },
     async handle(kv, parameters, call) {
       const { lease: leaseMs, wait: waitMs, retries, backoff: backoffMs } = parameters;
+      const worker = parameters.worker ?? describeCaller(call);
       // Counts the request among those that may wait. The signal ends the wait early.
       const signal = call.admitAsLong();
       // Concurrent claims share their reads of the queue. They use the client without this
@@ -117,7 +87,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
           waitMs,
           retries,
           backoffMs,
-          worker: 'http',
+          worker,
           signal: eitherSignal(signal, superseded),
           // Reserves memory for the response first, so that an overloaded gateway claims no job.
           reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
@@ -176,20 +146,26 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
     method: 'DELETE',
     path: '/v1/jobs/{name}',
     summary:
-      'Complete a job. With error, the attempt fails, and the job is retried or becomes a dead letter.',
+      'Complete a job. With error, the attempt fails: the job is retried after its backoff or the delay, or becomes a dead letter if it has no retries left or is unrecoverable. With only a delay, the job is postponed without using an attempt.',
     parameters: {
       ...RECEIPT_PARAMETERS,
       error: v.optional(TEXT),
+      delay: v.optional(DELAY),
+      unrecoverable: v.optional(FLAG),
       'idempotency-key': IDEMPOTENCY_KEY,
     },
     response: v.object({ state: v.picklist(['done', 'delayed', 'dead']) }),
     statuses: STALE_RECEIPT_STATUS,
     async handle(kv, parameters, call) {
-      const { receipt, error } = parameters;
+      const { receipt, error, delay: delayMs, unrecoverable: isUnrecoverable } = parameters;
+      if (isUnrecoverable !== undefined && error === undefined)
+        throw invalidArgument('unrecoverable', 'requires error');
+      if (isUnrecoverable && delayMs !== undefined)
+        throw invalidArgument('unrecoverable', 'cannot be combined with delay');
+      const report = { error, delayMs, isUnrecoverable };
       const job = new RemoteJob(getQueueKeys(kv, parameters), receipt);
       const marker = markerOf(kv, parameters, call);
-      const state = await (marker?.transact((tx) => job.finish({ error }, tx)) ??
-        job.finish({ error }));
+      const state = await (marker?.transact((tx) => job.finish(report, tx)) ?? job.finish(report));
       if (state !== undefined) return { state };
       throw staleReceiptError(parameters.name);
     },
@@ -197,11 +173,13 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
 ];
 
 /** Returns the SDK's internal access to the keys in which a queue stores its jobs. */
-function getQueueKeys(
-  kv: Kv<Uint8Array>,
-  { name, namespace }: { name: string; namespace?: string | undefined },
-) {
-  return getQueueAdmin(inNamespace(kv, namespace).queue(name)).keys;
+function getQueueKeys(...queue: Parameters<typeof getQueue>) {
+  return getQueueAdmin(getQueue(...queue)).keys;
+}
+
+/** The default name of a worker. Behind a proxy, only its identity tells it from others. */
+function describeCaller({ client, incoming }: HttpCall): string {
+  return `${client.name}@${incoming.socket.remoteAddress}`.slice(0, MAX_WORKER_NAME_BYTES);
 }
 
 function staleReceiptError(queue: string): HttpError {

@@ -1,8 +1,9 @@
-// The body parser, errors and signals that several of the gateway's routes share.
+// The body parser, queues, errors and signals that several of the gateway's routes share.
 
 import { invalidArgument, messageOf } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
-import type { Entry } from '../../../src/index.js';
+import type { Entry, Kv, Queue } from '../../../src/index.js';
+import { inNamespace } from '../../options/connection.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { findJsonLoss } from '../../operations/json-loss.js';
 import { HttpError } from '../problem.js';
@@ -20,6 +21,13 @@ export function parseJsonBody(body: Buffer): unknown {
   const loss = findJsonLoss(text);
   if (loss !== undefined) throw invalidArgument('body', loss);
   return value;
+}
+
+export function getQueue(
+  kv: Kv<Uint8Array>,
+  { name, namespace }: { name: string; namespace?: string | undefined },
+): Queue<unknown> {
+  return inNamespace(kv, namespace).queue(name);
 }
 
 /** Combines two signals of one request. A signal that lives longer would leak memory here. */

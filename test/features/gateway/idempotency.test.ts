@@ -152,18 +152,25 @@ test('every route that writes looks at its Idempotency-Key', async () => {
   };
   const { paths } = (await gateways[0].call('GET /openapi.json')).json;
   const statuses: Record<string, number> = {};
+  const refusing: string[] = [];
   for (const [path, operations] of Object.entries(
     paths as Record<string, Record<string, Operation>>,
   ))
     for (const [method, { parameters, requestBody }] of Object.entries(operations)) {
-      if (method === 'get') continue;
+      if (!parameters.some(({ name }) => name === 'idempotency-key')) {
+        if (method !== 'get') refusing.push(`${method} ${path}`);
+        continue;
+      }
       const query = parameters
         .filter((each) => each.required && each.in === 'query')
         .map(({ name }) => `${name}=${values[name]}`);
       const line = `${method.toUpperCase()} ${path.replace(/\{\w+\}/, 'reused')}?${query.join('&')}`;
-      const body = requestBody && '[{"op":"del","key":"reused"}]';
+      const body =
+        requestBody &&
+        (path.includes('job-batches') ? '{"jobs":[]}' : '[{"op":"del","key":"reused"}]');
       statuses[line] = (await send(0, 'used', line, { body })).status;
     }
+  expect(refusing).toEqual(['delete /v1/job/{name}', 'post /v1/job-retries/{name}']);
   expect(Object.keys(statuses).length).toBeGreaterThanOrEqual(12);
   expect(Object.entries(statuses).filter(([, status]) => status !== 422)).toEqual([]);
 });

@@ -55,6 +55,10 @@ test.each([
   ['POST /v1/queues/a?namespace=PREFIX', '1'],
   ['POST /v1/streams/a?namespace=PREFIX', '[1]'],
   ['POST /v1/jobs/a?namespace=PREFIX&wait=60s', ''],
+  ['POST /v1/job-batches/a?namespace=PREFIX', '{"jobs":[{"data":1}]}'],
+  ['GET /v1/queues/a?namespace=PREFIX', ''],
+  ['GET /v1/jobs/a?namespace=PREFIX', ''],
+  ['DELETE /v1/job/a?namespace=PREFIX&id=a', ''],
   ['GET /v1/snapshot?key=PREFIXa', ''],
   ['POST /v1/transactions', '[{"op":"del","key":"PREFIXa"}]'],
 ])("%s has the rights of the gateway's identity, and no more", async (line, body) => {

@@ -59,6 +59,7 @@ async function followPage(page: string): Promise<void> {
     'Transactions',
     'Counters and locks',
     'Jobs',
+    'Schedule and manage jobs',
     'Streams',
     'Errors',
     'Repeat a request safely',
