@@ -4,8 +4,9 @@
 import { isUtf8 } from 'node:buffer';
 import { asBuffer, NO_BYTES } from '../../src/core/bytes.js';
 import { compareKeys, prefixEnd } from '../../src/core/scans/key-range.js';
-import type { Kv, Queue } from '../../src/index.js';
+import type { JobInfo, Kv, Queue } from '../../src/index.js';
 import { inNamespace } from '../options/connection.js';
+import { formatIsoTime } from '../output/entry-view.js';
 
 export interface QueueName {
   /** Empty for a queue outside any namespace. */
@@ -30,6 +31,19 @@ const KEYS_PER_STEP = 1_000;
 
 export function openQueue(kv: Kv<Uint8Array>, { namespace, queue }: QueueName): Queue<unknown> {
   return inNamespace(kv, namespace).queue(queue);
+}
+
+export type JobTimes = Record<'runAt' | 'startedAt' | 'failedAt', string | undefined>;
+
+/** Returns a job or dead letter for JSON output, with its times as text. */
+export function jobView<Job extends Pick<JobInfo<unknown>, `${keyof JobTimes}Ms`>>(
+  job: Job,
+): Omit<Job, `${keyof JobTimes}Ms`> & JobTimes {
+  const { runAtMs, startedAtMs, failedAtMs, ...rest } = job;
+  const [runAt, startedAt, failedAt] = [runAtMs, startedAtMs, failedAtMs].map((atMs) =>
+    atMs === undefined ? undefined : formatIsoTime(atMs),
+  );
+  return { ...rest, runAt, startedAt, failedAt };
 }
 
 /** Returns the queue's internal operations. The SDK loads on demand, so that kvctl starts quickly. */

@@ -189,10 +189,10 @@ export class JsonTransaction {
  * `keepId` is how long the job's id stays in use after the job has succeeded.
  */
 export function parseJob(fields: Fields): NewJob<unknown> {
-  const { data, id, delay = '0s', runAt, keepId, replace, cron, timeZone, ...rest } = fields;
+  const { data, id, delay, runAt, keepId, replace, cron, timeZone, ...rest } = fields;
   rejectFields('add', rest);
   if (data === undefined) throw invalidArgument('data', 'is required');
-  const delayMs = parseDurationMs(requireText('delay', delay));
+  const delayMs = parseDurationMs(requireText('delay', delay ?? '0s'));
   if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');
   if (delayMs > MAX_TTL_MS)
     throw invalidArgument('delay', `must be at most ${MAX_TTL_MS / 86_400_000}d`);
@@ -204,9 +204,9 @@ export function parseJob(fields: Fields): NewJob<unknown> {
   return {
     data,
     id: optionalText('id', id),
-    delayMs,
+    delayMs: delay === undefined ? undefined : delayMs,
     runAt: runAt === undefined ? undefined : requireTime('runAt', runAt),
-    keepIdMs,
+    keepIdMs: keepIdMs || undefined,
     replace,
     cron: optionalText('cron', cron),
     timeZone: optionalText('timeZone', timeZone),

@@ -32,7 +32,7 @@ export {
   MAX_WORKER_NAME_BYTES,
   MIN_JOB_LEASE_MS,
 } from './patterns/queues/job-terms.js';
-export { JOB_STATES } from './patterns/queues/inspect-jobs.js';
+export { FULL_PAGE_BYTES, JOB_STATES } from './patterns/queues/inspect-jobs.js';
 export { claimJob } from './patterns/queues/job-dispatcher.js';
 export { BOOKKEEPING_BYTES } from './patterns/queues/job-record.js';
 export { getQueueAdmin } from './patterns/queues/queue.js';

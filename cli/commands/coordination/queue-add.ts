@@ -9,6 +9,7 @@ import { openInput, type Input } from '../../input/input.js';
 import { parseJson } from '../../input/json-text.js';
 import { readOperations } from '../../operations/batch-line.js';
 import { findJsonLoss } from '../../operations/json-loss.js';
+import { parseJob } from '../../operations/transaction-json.js';
 import type { KvCommand } from '../../options/kv-command.js';
 import { createDurationParser, TTL_RULE, type Settings } from '../../options/settings.js';
 import {
@@ -41,17 +42,6 @@ const BATCH_JOBS = 500;
 const LINE_FORM = 'A line has the form {"data":...}: see `kvctl queue add --help`.';
 
 const durationField = createDurationParser(0, MAX_TTL_MS, TTL_RULE);
-
-/** The fields of a line besides `data`, with their parsers. The SDK checks the unparsed ones. */
-const FIELDS = new Map<string, ((text: string) => number) | undefined>([
-  ['id', undefined],
-  ['delay', durationField],
-  ['runAt', timeField],
-  ['replace', undefined],
-  ['keepId', durationField],
-  ['cron', undefined],
-  ['timeZone', undefined],
-]);
 
 export function addCommand(): KvCommand {
   return createQueueCommand('add', 'add a job, or many from JSON lines')
@@ -101,7 +91,7 @@ async function addOne(settings: Settings, name: string, json: string, flags: Add
   const result = await withQueue(settings, name, flags, (queue) =>
     queue.tryAdd(parsed.value, toAddOptions(flags)).catch((error: unknown) => {
       const [, field = '', problem] = /^(\w+?)(?:Ms)?: (.*)/s.exec(describeInvalid(error)) ?? [];
-      if (!FIELDS.has(field)) throw error;
+      if (!Object.hasOwn(flags, field)) throw error;
       throw usageError(`--${field.replace(/[A-Z]/, '-$&').toLowerCase()}: ${problem}`);
     }),
   );
@@ -156,18 +146,14 @@ function parseJobLine(record: InputRecord, defaults: JobFields): NewJob<unknown>
   if ('problem' in record) throw invalid(record.problem);
   const loss = findJsonLoss(record.text);
   if (loss !== undefined) throw invalid(loss);
-  const { data, ...given } = Object(record.value) as Record<string, unknown>;
-  if (data === undefined) throw invalid('has no "data"', LINE_FORM);
-  const fields: Record<string, unknown> = {};
-  for (const [name, value] of Object.entries(given)) {
-    if (!FIELDS.has(name)) throw invalid(`has the unknown field "${name}"`, LINE_FORM);
-    try {
-      fields[name] = FIELDS.get(name)?.(String(value)) ?? value;
-    } catch (error) {
-      throw invalid(`${name} is invalid. ${(error as Error).message}`);
-    }
+  const fields = Object(record.value) as Record<string, unknown>;
+  if (fields['data'] === undefined) throw invalid('has no "data"', LINE_FORM);
+  try {
+    const given = Object.entries(parseJob(fields)).filter(([, value]) => value !== undefined);
+    return { ...toAddOptions(defaults), ...(Object.fromEntries(given) as NewJob<unknown>) };
+  } catch (error) {
+    throw invalid((error as Error).message, LINE_FORM);
   }
-  return { data, ...toAddOptions({ ...defaults, ...fields }) };
 }
 
 /** Restates an error with the place from which the user can continue. */

@@ -2,9 +2,9 @@
 
 import type { JobInfo, JobState, Queue } from '../../../src/index.js';
 import { JOB_STATES } from '../../operations/job-states.js';
+import { jobView, type JobTimes } from '../../operations/queues.js';
 import type { KvCommand } from '../../options/kv-command.js';
 import { createDurationParser, type Settings } from '../../options/settings.js';
-import { formatIsoTime } from '../../output/entry-view.js';
 import { notFoundError } from '../../output/failure.js';
 import { note, numberColumn, printEach, printFields, type Column } from '../../output/output.js';
 import { formatValuePreview } from '../keys/scan.js';
@@ -18,7 +18,7 @@ interface ListFlags extends NamespaceFlags {
 }
 
 /** A job or dead letter as it appears in JSON output. It is documented in cli/README.md. */
-type JobView = ReturnType<typeof jobView> & { readonly next?: string };
+type JobView = Omit<JobInfo<unknown>, 'state'> & JobTimes & { state?: JobState; next?: string };
 
 const DEFAULT_LIMIT = 1_000;
 const PAGE_JOBS = 1_000;
@@ -154,12 +154,4 @@ Example:
     .run((settings, name: string, flags: NamespaceFlags & { wait?: number }) =>
       withQueue(settings, name, flags, (queue) => queue.waitUntilIdle({ timeoutMs: flags.wait })),
     );
-}
-
-function jobView(job: Omit<JobInfo<unknown>, 'state'> & { state?: JobState }) {
-  const { runAtMs, startedAtMs, failedAtMs, ...rest } = job;
-  const [runAt, startedAt, failedAt] = [runAtMs, startedAtMs, failedAtMs].map((atMs) =>
-    atMs === undefined ? undefined : formatIsoTime(atMs),
-  );
-  return { ...rest, runAt, startedAt, failedAt };
 }

@@ -40,7 +40,8 @@ The input is one transaction of up to ${MAX_TRANSACTION_KEYS} keys. Each line is
   {"op":"check","key":"a","value":"5"}  or check "version":"..." or "absent":true
   {"op":"put","key":"a","value":"4"}    add "ttl":"30s" to make the value expire
   {"op":"del","key":"a"}
-  {"op":"add","queue":"mail","data":{}}          a job; optional: "id", "delay", "keepId", "namespace"
+  {"op":"add","queue":"mail","data":{}}          a job; optional: "namespace", "id", "delay", "runAt",
+                                                 "keepId", "replace", "cron", "timeZone"
   {"op":"append","stream":"log","events":[{}]}   optional: "expected" (its length), "namespace"
 Write binary data as {"base64":"..."}. A JSON array of these objects is also accepted, and is safer
 in a pipe: a truncated array is rejected, whereas a truncated list of lines would be committed.

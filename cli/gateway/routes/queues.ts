@@ -6,6 +6,7 @@
 import * as v from 'valibot';
 import {
   BOOKKEEPING_BYTES,
+  FULL_PAGE_BYTES,
   getQueueAdmin,
   JOB_STATES,
   viewOf,
@@ -13,9 +14,9 @@ import {
 } from '../../../src/client/internal.js';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
-import type { JobInfo, Queue } from '../../../src/index.js';
+import type { Queue, TransactionContext } from '../../../src/index.js';
+import { jobView } from '../../operations/queues.js';
 import { addJob, parseJob } from '../../operations/transaction-json.js';
-import { formatIsoTime } from '../../output/entry-view.js';
 import { markerOf, type FailedCommit } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, validate, type HttpRoute } from '../route.js';
@@ -38,8 +39,6 @@ import { conditionError, getQueue, parseJsonBody } from './shared.js';
 
 const MAX_BATCH_JOBS = 1_000;
 const MAX_BATCH_BYTES = 4 * 1024 * 1024;
-/** `queue.list` ends a page with the job that reaches this size. */
-const FULL_PAGE_BYTES = 4 * 1024 * 1024;
 
 const BATCH = v.strictObject(
   {
@@ -199,22 +198,26 @@ export const QUEUE_ROUTES: readonly HttpRoute[] = [
     path: '/v1/job/{name}',
     summary:
       'Cancel a job in any state, or remove a dead letter. This frees the id, even during keepId.',
-    parameters: JOB_PARAMETERS,
+    parameters: { ...JOB_PARAMETERS, 'idempotency-key': IDEMPOTENCY_KEY },
     response: v.object({ removed: v.boolean() }),
-    handle: async (kv, parameters) => ({
-      removed: await getQueueAdmin(getQueue(kv, parameters)).remove(parameters.id, 'anything'),
-    }),
+    async handle(kv, parameters, call) {
+      const remove = (tx?: TransactionContext<Uint8Array>) =>
+        getQueueAdmin(getQueue(kv, parameters)).remove(parameters.id, 'anything', tx);
+      return { removed: await (markerOf(kv, parameters, call)?.transact(remove) ?? remove()) };
+    },
   }),
   defineRoute({
     id: 'retryJob',
     method: 'POST',
     path: '/v1/job-retries/{name}',
     summary: 'Make a dead letter a waiting job again, with the same id and all its attempts.',
-    parameters: JOB_PARAMETERS,
+    parameters: { ...JOB_PARAMETERS, 'idempotency-key': IDEMPOTENCY_KEY },
     response: v.object({ id: v.string() }),
     statuses: { 404: 'NOT_FOUND: no dead letter that can be retried has this id.' },
-    async handle(kv, parameters) {
-      const id = await getQueue(kv, parameters).retry(parameters.id);
+    async handle(kv, parameters, call) {
+      const retry = (tx?: TransactionContext<Uint8Array>) =>
+        getQueueAdmin(getQueue(kv, parameters)).retry(parameters.id, tx);
+      const id = await (markerOf(kv, parameters, call)?.transact(retry) ?? retry());
       if (id !== undefined) return { id };
       const advice = 'Only a dead letter with data can be retried. List them with state=dead.';
       throw notFoundError('dead letter', parameters, advice);
@@ -241,13 +244,6 @@ async function becomesIdle(
     if (signal.aborted || (error instanceof KvError && error.code === 'TIMED_OUT')) return false;
     throw error;
   }
-}
-
-function jobView({ runAtMs, startedAtMs, failedAtMs, ...job }: JobInfo<unknown>) {
-  const [runAt, startedAt, failedAt] = [runAtMs, startedAtMs, failedAtMs].map((timeMs) =>
-    timeMs === undefined ? undefined : formatIsoTime(timeMs),
-  );
-  return { ...job, runAt, startedAt, failedAt };
 }
 
 /** Whether the SDK has refused this argument. */

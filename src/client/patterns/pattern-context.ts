@@ -1,6 +1,7 @@
 // What queues, streams and CRDTs have in common: each has a name, and stores its keys under the
 // prefix `KIND/NAME/#`.
 
+import { toLatin1 } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { decodeText, encodeText, jsonCodec, type Codec } from '../api/codecs/codec.js';
 import { checkSchema, type StandardSchema } from '../api/codecs/json.js';
@@ -37,7 +38,7 @@ export function createPatternContext(
   const { level, zone, timeoutMs } = view.profile.write;
   // Writes under one id may be combined. The id includes the options, so that only writes with
   // equal options are combined.
-  const id = `${Buffer.from(keys.prefix).toString()}${level} ${timeoutMs} ${zone}`;
+  const id = `${toLatin1(keys.prefix)}${level} ${timeoutMs} ${zone}`;
   return { kv: keys.toKv(), id, timeoutMs, connection };
 }
 

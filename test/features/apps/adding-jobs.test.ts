@@ -4,7 +4,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { describe, expect, test, vi } from 'vitest';
 import type { AddOptions } from '../../../src/index.js';
-import { callLike } from '../../sim/defects/wrap.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
 import { cutLink, startClient } from './sim-client.js';
@@ -54,7 +53,7 @@ describe('replace', () => {
       expect((await queue.list()).jobs).toMatchObject([
         { id, data: 'postponed', state: 'delayed' },
       ]);
-      // Calls of one turn share a commit, and still take effect in order.
+      // Calls take effect in order, whether or not they share a commit.
       const results = await Promise.all([
         queue.tryAdd('overwritten', { id, replace: true }),
         queue.tryAdd('last', { id, replace: true }),
@@ -202,21 +201,59 @@ describe('an idle worker on the connection that adds a job', () => {
       expect(await sim.until(() => hasRun)).toBeLessThan(1_600);
     }));
 
-  test('does not use up an attempt if the response to the put is lost', () =>
-    withThreeNodes(async (_, sim) => {
-      let isDeaf = false;
-      const { kv } = await startClient(sim, 'service', (call, link) =>
-        link.send(
-          callLike(call, { onResponse: (response) => isDeaf || call.onResponse(response) }),
-        ),
-      );
+  test.each([0, 3])('loses no attempt if an outage follows the put, with retries: %i', (retries) =>
+    withThreeNodes(async (kv, sim) => {
+      const { network, nodes } = sim.world;
       const handler = vi.fn();
-      kv.queue('q').work(handler, { retries: 0 });
+      kv.queue('q').work(handler, { retries });
       await sim.sleep(3_000);
-      isDeaf = true;
-      await expect(kv.queue('q').add(1)).rejects.toMatchObject({ outcome: 'unknown' });
-      isDeaf = false;
+      // First the responses are lost, and then the requests too.
+      for (const { host } of nodes) network.cut(host, nodes.length);
+      const adding = kv.queue('q').add(1);
+      void sim.sleep(50).then(() => cutLink(sim));
+      await expect(adding).rejects.toMatchObject({ outcome: 'unknown' });
+      await sim.sleep(15_000);
+      network.heal();
       await sim.until(() => handler.mock.calls.length > 0);
       expect(handler.mock.calls).toMatchObject([[1, { attempt: 1 }]]);
+    }),
+  );
+
+  test('keeps to its concurrency while it reads another job', () =>
+    withThreeNodes(async (kv, sim) => {
+      // Jobs that were caught in two crashes are deferred, and read again before they start.
+      const suspect = JSON.stringify({
+        data: 0,
+        dueAtMs: 1,
+        attempts: 2,
+        claim: '',
+        isRecovery: true,
+      });
+      await kv.putMany(upTo(12).map((n) => [`queue/q/#job/0000000000000001-${n}`, suspect]));
+      let [running, mostRunning, reads] = [0, 0, 0];
+      const { kv: own } = await startClient(sim, 'service', (call, link) => {
+        if (call.kind !== 'get') return link.send(call);
+        reads++;
+        void sim.sleep(1).then(() => own.queue('q').add(1));
+        void sim.sleep(5).then(() => link.send(call));
+      });
+      own.queue('q').work(async () => {
+        mostRunning = Math.max(mostRunning, ++running);
+        await sim.sleep(20);
+        running--;
+      });
+      await sim.sleep(6_000);
+      expect([mostRunning, reads > 0]).toEqual([1, true]);
+    }));
+
+  test('gets no job of a queue whose binary namespace looks the same as text', () =>
+    withThreeNodes(async (kv, sim) => {
+      const queueIn = (byte: number) => kv.namespace(Uint8Array.of(byte) as never).queue('q');
+      const handler = vi.fn();
+      queueIn(0xfe).work(handler);
+      await sim.sleep(3_000);
+      await queueIn(0xff).add(1);
+      await sim.sleep(1_000);
+      expect(handler).not.toHaveBeenCalled();
     }));
 });

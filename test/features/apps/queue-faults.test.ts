@@ -127,6 +127,26 @@ test.each([
     }),
 );
 
+test("a job that crashes its process does not recover beside another job's last attempt", () =>
+  withOneNode(async (kv, sim) => {
+    const queue = kv.queue<string>('q');
+    await queue.add('innocent');
+    for (const life of upTo(6)) {
+      const client = await startClient(sim, `life${life}`);
+      const handler = async (data: string, { attempt }: Job): Promise<void> => {
+        if (data === 'innocent' && attempt <= 2) throw new Error('503');
+        // The third attempt is caught in the first crash.
+        if (data === 'innocent' && attempt === 3) await queue.add('crash');
+        await sim.sleep(data === 'crash' ? 100 : 400);
+        if (data === 'crash') client.process.kill(/* lostInFlight */ false);
+      };
+      const options = { concurrency: 4, leaseMs: 500, backoffMs: 0, onError() {} };
+      client.kv.queue<string>('q').work(handler, options);
+      await sim.sleep(AMPLE_MS);
+    }
+    expect(await all(queue.deadLetters())).toMatchObject([{ data: 'crash' }]);
+  }));
+
 test('a worker does not read far ahead in a backlog, and does not reread jobs that wait for a retry', () =>
   withOneNode(async (kv, sim) => {
     const jobBytes = 300_000;

@@ -4,7 +4,7 @@ import { expect, test } from 'vitest';
 import { findTickAfter } from '../../../src/client/patterns/queues/repeating-jobs.js';
 import type { Job } from '../../../src/index.js';
 import { startTestStore } from '../../../src/testing/test-store.js';
-import { HOUR_MS, upTo } from '../../support/shared-store.js';
+import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
 
 const HOURLY = { id: 'report', cron: '0 * * * *' };
@@ -57,9 +57,41 @@ test('a tick that fails does not stop the later ones', () =>
     expect(await queue.stats()).toMatchObject({ dead: 3, delayed: 1 });
   }));
 
+test('a repeating job and a single one cannot replace each other', () =>
+  withThreeNodes(async (kv) => {
+    const queue = kv.queue('q');
+    await queue.addMany([
+      { data: 1, ...HOURLY },
+      { data: 1, id: 'single' },
+    ]);
+    const before = await queue.list();
+    const results = await Promise.allSettled([
+      queue.add(2, { id: 'report', replace: true }),
+      queue.add(2, { ...HOURLY, id: 'single' }),
+      queue.add(2, { id: 'single' }),
+    ]);
+    expect(results).toMatchObject([{ reason: INVALID }, { reason: INVALID }, { value: 'single' }]);
+    expect(await queue.list()).toEqual(before);
+  }));
+
+test('a repeating job whose time zone a worker does not know holds up no other job', () =>
+  withThreeNodes(async (kv, sim) => {
+    const repeat = { cron: '* * * * *', timeZone: 'Mars/Olympus' };
+    const record = { data: 1, tickAtMs: 1, attempts: 0, repeat };
+    await kv.put('queue/q/#job/0000000000000001-a#report', JSON.stringify(record));
+    await kv.queue('q').addMany(upTo(50).map((data) => ({ data })));
+    let done = 0;
+    const errors: unknown[] = [];
+    const onError = (error: unknown) => errors.push(error);
+    kv.queue('q').work(() => sim.sleep(20).then(() => done++), { onError });
+    expect(await sim.until(() => done === 50)).toBeLessThan(3_000);
+    expect(String(errors[0])).toContain('Mars/Olympus');
+  }));
+
 // In Berlin, clocks jump from 02:00 to 03:00 on 2027-03-28, and back on 2027-10-31.
 test.each([
   ['a skipped time runs at the jump', '30 2 * * *', '03-27T12:00', ['03-28T01:00', '03-29T00:30']],
+  ['one of several is left out', '30 2,14 * * *', '03-27T15:00', ['03-28T12:30', '03-29T00:30']],
   ['a repeated time runs once', '30 2 * * *', '10-30T12:00', ['10-31T00:30', '11-01T01:30']],
   ['an hourly job keeps its pace', '0 * * * *', '10-31T00:00', ['10-31T01:00', '10-31T02:00']],
 ])('at a change of daylight saving time, %s', (_, cron, from, expected) => {

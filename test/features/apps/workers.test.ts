@@ -107,7 +107,7 @@ function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS } = {}) {
       write(formatSortable(serial), { data, dueAtMs: 0, attempts: 0 });
     }
   };
-  const keys = { jobs, leased: { jobs }, connection } as unknown as QueueKeys<number>;
+  const keys = { id: 'q', jobs, leased: { jobs }, connection } as unknown as QueueKeys<number>;
   return { time, pause, stored, changes, counts, addJobs, write, wallClock, keys };
 }
 

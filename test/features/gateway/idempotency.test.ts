@@ -170,7 +170,7 @@ test('every route that writes looks at its Idempotency-Key', async () => {
         (path.includes('job-batches') ? '{"jobs":[]}' : '[{"op":"del","key":"reused"}]');
       statuses[line] = (await send(0, 'used', line, { body })).status;
     }
-  expect(refusing).toEqual(['delete /v1/job/{name}', 'post /v1/job-retries/{name}']);
+  expect(refusing).toEqual([]);
   expect(Object.keys(statuses).length).toBeGreaterThanOrEqual(12);
   expect(Object.entries(statuses).filter(([, status]) => status !== 422)).toEqual([]);
 });

@@ -214,7 +214,6 @@ test('an incomplete or contradictory request leaves a job alone', async () => {
     ['DELETE /v1/jobs/safe?id=a', 'id: is not a parameter'],
     ['DELETE /v1/job/safe', 'id: is required'],
     ['DELETE /v1/job/safe?id=', 'id: must not be empty'],
-    ['DELETE /v1/job/safe?id=a', 'idempotency-key: is not supported', 'cancel'],
     ['POST /v1/job-retries/safe', 'id: is required'],
     ['POST /v1/jobs/safe?worker=', 'worker: must be'],
     [`POST /v1/jobs/safe?worker=${'%C3%BC'.repeat(101)}`, 'worker: must be'],
@@ -262,6 +261,14 @@ test('a wait ends when the queue is idle, its time is up, or its client hangs up
   await waitForLongRequests(1);
   await call(`${finish}&delay=1h`);
   expect(await waiting).toEqual({ ...EMPTY, delayed: 1, idle: true });
+});
+
+test('a repeated cancel with an Idempotency-Key leaves a newer job with the id alone', async () => {
+  for (const data of [1, 2]) {
+    await json('POST /v1/queues/again?id=a', data);
+    expect(await json('DELETE /v1/job/again?id=a', undefined, 'cancel')).toEqual({ removed: true });
+  }
+  expect(await get('again')).toMatchObject({ data: 2 });
 });
 
 test('SIGTERM ends a wait', async () => {

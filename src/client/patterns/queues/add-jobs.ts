@@ -54,10 +54,12 @@ function joinCommit<T>(
   insert: JobInsert<T>,
 ): Promise<unknown> {
   const openCommits = getOpenCommits(connection);
+  // A job that may replace another can fail its commit, so it takes a whole one.
+  const keyCount = insert.job.replace || insert.job.repeat ? MAX_TRANSACTION_KEYS : insert.keyCount;
   let commit = openCommits.get(id);
   if (
     commit === undefined ||
-    commit.keyCount + insert.keyCount > MAX_TRANSACTION_KEYS ||
+    commit.keyCount + keyCount > MAX_TRANSACTION_KEYS ||
     commit.bytes + insert.job.bytes > MAX_TRANSACTION_BYTES
   ) {
     const inserts: JobInsert<unknown>[] = [];
@@ -71,7 +73,7 @@ function joinCommit<T>(
     openCommits.set(id, commit);
   }
   commit.inserts.push(insert);
-  commit.keyCount += insert.keyCount;
+  commit.keyCount += keyCount;
   commit.bytes += insert.job.bytes;
   return commit.committed;
 }
@@ -92,39 +94,36 @@ export async function addManyJobs<T>(
   if (Array.isArray(jobs)) for (const [index, job] of jobs.entries()) toInsert(job, index);
 
   const inFlight: Promise<unknown>[] = [];
-  let [startedCount, addedCount, bytes] = [0, 0, 0];
-  /** The failed job with the lowest index. All jobs before it are stored. */
-  let failure: { index: number; error: KvError } | undefined;
-  const fail = (index: number, error: KvError): void => {
+  let [startedCount, addedCount, bytes, mayHaveWritten] = [0, 0, 0, false];
+  /** The failure with the lowest index. All jobs before it are stored. */
+  let failure: { index: number; error: unknown } | undefined;
+  const fail = (index: number, error: unknown): void => {
+    mayHaveWritten ||= error instanceof KvError && error.outcome === 'unknown';
     if (index < (failure?.index ?? Infinity)) failure = { index, error };
   };
   try {
     for await (const job of jobs) {
-      const index = startedCount;
-      let insert: JobInsert<T>;
-      try {
-        insert = toInsert(job, index);
-      } catch (error) {
-        fail(index, error as KvError);
-        break;
-      }
-      startedCount++;
+      const insert = toInsert(job, startedCount);
+      const index = startedCount++;
+      const onStored = (): void => {
+        mayHaveWritten = true;
+        if (insert.result.added) addedCount++;
+      };
+      inFlight.push(add(insert).then(onStored, (error: unknown) => fail(index, error)));
       bytes += insert.job.bytes;
-      const onStored = () => (addedCount += Number(insert.result.added));
-      inFlight.push(add(insert).then(onStored, (error: KvError) => fail(index, error)));
       if (inFlight.length >= MAX_JOBS_IN_FLIGHT || bytes >= MAX_BYTES_IN_FLIGHT) {
         await Promise.all(inFlight.splice(0));
         bytes = 0;
       }
       if (failure) break;
     }
-  } finally {
-    await Promise.all(inFlight);
+  } catch (error) {
+    fail(startedCount, error);
   }
+  await Promise.all(inFlight);
   if (failure === undefined) return addedCount;
   const { index, error } = failure;
-  // Without other jobs, the error's own outcome is true for the whole call.
-  if (index === 0 && startedCount <= 1) throw error;
+  if (!mayHaveWritten || !(error instanceof KvError)) throw error;
   const uncertain = startedCount > index ? `, and up to ${startedCount - index} more may be` : '';
   throw new KvError(
     error.code,

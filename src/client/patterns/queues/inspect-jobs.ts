@@ -18,7 +18,6 @@ import type {
   WaitUntilIdleOptions,
 } from '../../api/types/queues.js';
 import { checkOptions, DEADLINE, listOptions } from '../../api/unknown-options.js';
-import { checkId } from './job-options.js';
 import {
   jobKeyToText,
   parseJobId,
@@ -31,9 +30,10 @@ import {
 import { JobTransaction } from './job-transaction.js';
 
 export const JOB_STATES = ['waiting', 'delayed', 'running', 'dead'] as const satisfies JobState[];
-export const MAX_LISTED_JOBS = 1_000;
-export const DEFAULT_LISTED_JOBS = 100;
-const MAX_PAGE_BYTES = 4 * 2 ** 20;
+const MAX_LISTED_JOBS = 1_000;
+const DEFAULT_LISTED_JOBS = 100;
+/** A page ends with the job that reaches this size. */
+export const FULL_PAGE_BYTES = 4 * 2 ** 20;
 const LIST_OPTIONS = listOptions<ListJobsOptions>()(['state', 'limit', 'after']);
 const WAIT_OPTIONS = listOptions<WaitUntilIdleOptions>()([...DEADLINE]);
 const IDLE_POLL_BACKOFF = { baseMs: 5, maxMs: 250 };
@@ -58,7 +58,6 @@ interface ListedJob<T> {
 
 /** Reads in a transaction, because the job may be moving to another key. */
 export function getJob<T>(keys: QueueKeys<T>, id: string): Promise<JobInfo<T> | undefined> {
-  checkId(id);
   return JobTransaction.run(keys, async (tx) => {
     const key = await tx.findKey(id);
     const job = await tx.getJob(key);
@@ -83,7 +82,7 @@ export async function listJobs<T>(
   let bytes = 0;
   let last: ListedJob<T> | undefined;
   for await (const listed of scanJobs(keys, state, after)) {
-    if (last && (jobs.length === limit || bytes >= MAX_PAGE_BYTES))
+    if (last && (jobs.length === limit || bytes >= FULL_PAGE_BYTES))
       return { jobs, next: last.namespace + Buffer.from(last.key).toString('base64url') };
     jobs.push(listed.job);
     bytes += listed.bytes;

@@ -72,11 +72,6 @@ export function checkJob<T>(
   return { data: copy, bytes, id, delayMs, runAtMs, keepIdMs, replace, repeat };
 }
 
-/** Checks the id of an existing job. A generated one may be longer than a caller's. */
-export function checkId(id: string): void {
-  if (encodeText('id', id).length === 0) throw invalidArgument('id', 'must not be empty');
-}
-
 /** Checks that `name` is text of 1 to `maxBytes` bytes. */
 export function checkName(field: string, name: string, maxBytes: number): string {
   const bytes = encodeText(field, name).length;

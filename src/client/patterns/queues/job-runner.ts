@@ -27,7 +27,7 @@ import { JobSelector, type Urgency } from './job-selector.js';
 import { JobSharding } from './job-sharding.js';
 import { postpone, type ClaimTerms } from './job-terms.js';
 import { addTick } from './repeating-jobs.js';
-import { mustRunAlone, SuspectJobs } from './suspect-jobs.js';
+import { assessJob, SuspectJobs } from './suspect-jobs.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 
 /** The error in the dead letter of a job whose lease expired during its last attempt. */
@@ -60,6 +60,8 @@ export interface JobTakers<T> {
 
 export interface JobOffer<T> {
   readonly data: T | undefined;
+  /** If so, other jobs may wait for this one, so `end` must not be called while it runs. */
+  readonly isSuspect: boolean;
   /** Returns undefined if another worker was faster, or the job must not run. */
   claim(terms: ClaimTerms, send: Send): Promise<ClaimedJob<T> | undefined>;
   /** Until then, the job is not offered again. */
@@ -74,7 +76,7 @@ export interface ClaimedJob<T> {
   readonly leaseSendTime: SendTime;
 }
 
-/** The running runners of a connection, by the prefix of their queue. */
+/** The running runners of a connection, by the id of their queue. */
 const getRunners = perConnection(() => new Map<string, Set<JobRunner<unknown>>>());
 
 /**
@@ -82,11 +84,11 @@ const getRunners = perConnection(() => new Map<string, Set<JobRunner<unknown>>>(
  * its claim, which saves a watch's report and a compare-and-set.
  */
 export function putDueJob<T>(
-  { connection, prefix, jobs }: QueueKeys<T>,
+  { connection, id, jobs }: QueueKeys<T>,
   key: string,
   record: JobRecord<T>,
 ): Promise<unknown> {
-  for (const runner of getRunners(connection).get(prefix) ?? []) {
+  for (const runner of getRunners(connection).get(id) ?? []) {
     const storing = runner.putClaimed(jobs, key, record);
     if (storing !== undefined) return storing;
   }
@@ -121,12 +123,12 @@ export class JobRunner<T> {
 
   /** Resolves when the runner has stopped. Never rejects. */
   async run(): Promise<void> {
-    const { connection, prefix } = this.keys;
-    const runners = getRunners(connection).get(prefix) ?? new Set();
-    getRunners(connection).set(prefix, runners.add(this));
+    const { connection, id } = this.keys;
+    const runners = getRunners(connection).get(id) ?? new Set();
+    getRunners(connection).set(id, runners.add(this));
     await Promise.all([this.#watchQueue(), this.#offerJobs(), this.#moveStrayKeys()]);
     runners.delete(this);
-    if (runners.size === 0) getRunners(connection).delete(prefix);
+    if (runners.size === 0) getRunners(connection).delete(id);
   }
 
   /** See {@link putDueJob}. Returns undefined if the job is not wanted, and so not stored. */
@@ -136,17 +138,24 @@ export class JobRunner<T> {
     record: JobRecord<T>,
   ): Promise<void> | undefined {
     const { takers, stopping } = this;
-    if (stopping.aborted || !takers.getDemand() || !this.#selector.isDrained) return undefined;
+    // If the put's response is lost, the claim may cost an attempt, which must not be the only one.
+    const hasRetries = (takers.getDemand()?.retries ?? 0) > 0;
+    if (stopping.aborted || !hasRetries || !this.#selector.isDrained) return undefined;
     const adderScope = new AsyncResource('QuorateJobAdder');
     let storing: Promise<void> | undefined;
     const offer: JobOffer<T> = {
       data: record.data,
+      isSuspect: false,
       claim: (terms, send) =>
         this.#acquire(Buffer.from(key), record, terms, send, (claim) => {
           storing = adderScope.runInAsyncScope(() => claim.create(jobs, record, terms));
-          return storing.then(() => true);
-          // A failure of the put is the adder's.
-        }).catch(() => undefined),
+          // The adder gets the error.
+          const onFailure = (error: KvError): boolean => {
+            undoClaim(claim, record, terms, send, error);
+            return false;
+          };
+          return storing.then(() => true, onFailure);
+        }),
       end: (isDeleted) => this.#release(key, isDeleted),
     };
     this.#scope.runInAsyncScope(() => takers.accept(offer));
@@ -184,35 +193,51 @@ export class JobRunner<T> {
       const suspectCheckMs = this.#suspects.hasDeferred ? SUSPECT_CHECK_MS : Infinity;
       return Math.min(found, suspectCheckMs, demand.onNoJob?.() ?? Infinity);
     }
-    const isAlone = mustRunAlone(found.value, demand.retries);
-    if (isAlone && !this.#suspects.mayStart) this.#suspects.defer(found.key);
-    else takers.accept(this.#createOffer(found, isAlone));
+    // A new job may have used up the capacity in the meantime.
+    const retries = takers.getDemand()?.retries;
+    if (retries === undefined) {
+      this.#release(jobKeyToText(found.key), /* isDeleted */ false);
+      return undefined;
+    }
+    const suspicion = assessJob(found.value, retries);
+    if (suspicion && !this.#suspects.mayStart(suspicion))
+      this.#suspects.defer(found.key, suspicion);
+    else takers.accept(this.#createOffer(found, suspicion && this.#suspects.start(suspicion)));
     return undefined;
   }
 
-  #createOffer(found: FoundJob<JobValue<T>>, isAlone: boolean): JobOffer<T> {
-    const { keys, stopping } = this;
+  #createOffer(found: FoundJob<JobValue<T>>, endSuspect: (() => void) | undefined): JobOffer<T> {
+    const { keys, takers, stopping } = this;
     const { key, value, version } = found;
     const name = jobKeyToText(key);
+    /** Whether the job cannot be dealt with now, and must not be offered again at once. */
     let isBlocked = false;
-    const claim: JobOffer<T>['claim'] = async (terms, send) => {
-      if (value instanceof UnreadableJob)
-        this.takers.report(await moveUnreadableJob(keys, { key, value, version }));
-      else if (value.repeat) await addTick(keys, name);
-      else if (value.follows && !(await this.#dropPredecessor(value.follows))) isBlocked = true;
-      else {
-        const take = (job: JobClaim<T>) => send(() => job.take({ key, value, version }, terms));
-        return this.#acquire(key, value, terms, send, take);
-      }
-      return undefined;
-    };
     return {
       data: value instanceof UnreadableJob ? undefined : value.data,
-      claim: isAlone ? (terms, send) => this.#suspects.runAlone(claim(terms, send)) : claim,
+      isSuspect: endSuspect !== undefined,
+      claim: async (terms, send) => {
+        if (value instanceof UnreadableJob)
+          takers.report(await moveUnreadableJob(keys, { key, value, version }));
+        else if (value.repeat)
+          await addTick(keys, name).catch((error: unknown) => {
+            isBlocked = true;
+            takers.report(error);
+          });
+        else if (value.follows && !(await this.#dropPredecessor(value.follows))) isBlocked = true;
+        else {
+          const take = (claim: JobClaim<T>) =>
+            send(() => claim.take({ key, value, version }, terms)).catch((error: KvError) => {
+              undoClaim(claim, value, terms, send, error);
+              throw error;
+            });
+          return this.#acquire(key, value, terms, send, take);
+        }
+        return undefined;
+      },
       end: (isDeleted) => {
+        endSuspect?.();
         const release = () => this.#release(name, isDeleted);
         if (!isBlocked) return release();
-        // Look again later whether the predecessor has ended.
         this.#selector.onJobDeferred(name);
         this.wake();
         void keys.connection.pause(FULL_SCAN_INTERVAL_MS, stopping).then(release);
@@ -236,13 +261,7 @@ export class JobRunner<T> {
     const { connection } = this.keys;
     const claim = new JobClaim(this.keys, key, `${this.#claimPrefix}-${this.#claimCount++}`);
     let leaseSendTime = readSendTime(connection);
-    const hasWon = await write(claim).catch((error: KvError) => {
-      // The claim may have taken effect and used up an attempt, so try to undo it. If that fails
-      // too, the job becomes due when the lease expires.
-      if (error.outcome === 'unknown')
-        claim.finish(postpone(record.attempts + 1, 0), leaseMs).catch(() => {});
-      throw error;
-    });
+    const hasWon = await write(claim);
     this.#selector.onClaimResult(claim.name, hasWon);
     this.wake();
     if (!hasWon) return undefined;
@@ -314,4 +333,19 @@ export class JobRunner<T> {
     await new Promise<void>((resolve) => (this.#endSleep = resolve));
     cancel?.();
   }
+}
+
+/**
+ * A claim that failed with an unknown outcome may have used up an attempt, so this tries to refund
+ * it in the background. If that fails too, the job becomes due when the lease expires.
+ */
+function undoClaim<T>(
+  claim: JobClaim<T>,
+  { attempts }: JobRecord<T>,
+  { leaseMs }: ClaimTerms,
+  send: Send,
+  { outcome }: KvError,
+): void {
+  if (outcome === 'unknown')
+    send(() => claim.finish(postpone(attempts + 1, /* delayMs */ 0), leaseMs)).catch(() => {});
 }

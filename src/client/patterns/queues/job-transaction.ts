@@ -1,7 +1,8 @@
-// The keys of one queue inside a transaction. Every change that involves several keys of a stored
-// job goes through this class, so that a job and its id entry always move together.
+// The keys of one queue inside a transaction's callback, for changes in which a job and its index
+// entry move together.
 
-import { bytesCodec, jsonCodec } from '../../api/codecs/codec.js';
+import { invalidArgument } from '../../../core/errors.js';
+import { bytesCodec, encodeText, jsonCodec } from '../../api/codecs/codec.js';
 import type { TransactionContext } from '../../api/types/transactions.js';
 import {
   decodeJob,
@@ -38,8 +39,15 @@ export class JobTransaction<T> {
     return through.transaction((tx) => change(new JobTransaction(keys, tx)));
   }
 
+  /** The cluster's wall time, which is later than every write that the transaction has read. */
+  nowMs(): number {
+    return this.keys.connection.stamp().wallMs;
+  }
+
   /** Returns the key under which the job or dead letter with this id is stored, if there is one. */
   async findKey(id: string): Promise<string> {
+    // A generated id may be longer than a caller's, so the length is not checked.
+    if (encodeText('id', id).length === 0) throw invalidArgument('id', 'must not be empty');
     return (await this.ids.get(id)) || id;
   }
 

@@ -51,7 +51,7 @@ export function addTick<T>(keys: QueueKeys<T>, key: string): Promise<void> {
     const id = parseJobId(key);
     tx.jobs.delete(key);
     tx.putJob(`${id}@${new Date(dueAtMs).toISOString()}`, { data, dueAtMs, attempts: 0 });
-    const nextAtMs = findTickAfter(repeat, Math.max(dueAtMs, keys.connection.stamp().wallMs));
+    const nextAtMs = findTickAfter(repeat, Math.max(dueAtMs, tx.nowMs()));
     if (nextAtMs === undefined) tx.ids.delete(id);
     else tx.putJob(id, { data, dueAtMs: nextAtMs, attempts: 0, repeat });
   });
