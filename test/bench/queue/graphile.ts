@@ -1,3 +1,4 @@
+import { eventually } from '../../support/eventually.js';
 import { tell } from '../speed/turns.js';
 import type { Client, JobData } from './client.js';
 import { loadPeer } from './peers.js';
@@ -22,7 +23,7 @@ interface Graphile {
 interface Pg {
   Pool: new (options: object) => {
     on(event: string, listener: (client: NodeJS.EventEmitter) => void): void;
-    query(text: string): Promise<unknown>;
+    query(text: string): Promise<{ rowCount: number }>;
     end(): Promise<void>;
   };
 }
@@ -44,6 +45,8 @@ export async function connectGraphile(target: GraphileTarget): Promise<Client> {
   const logger = new graphile.Logger(() => (level, message) => {
     if (level === 'error' || level === 'warning') tell(`Graphile Worker: ${message}`);
   });
+  const isEmpty = async (rows: string) =>
+    (await pgPool.query(`select from ${rows} limit 1`)).rowCount === 0;
   return {
     // A named queue would run its jobs one at a time, so each queue is a schema.
     async open(schema) {
@@ -66,8 +69,12 @@ export async function connectGraphile(target: GraphileTarget): Promise<Client> {
         },
         async [Symbol.asyncDispose]() {
           await utils.release();
+          // A producer in another process may have closed the queue already.
+          if (await isEmpty(`pg_namespace where nspname = '${schema}'`)) return;
+          // A stopped runner may still be deleting a batch of completed jobs.
+          await eventually('all jobs are deleted', () => isEmpty(`${schema}._private_jobs`));
           // Otherwise, autovacuum would clean the table during another contender's turn.
-          await pgPool.query(`drop schema if exists ${schema} cascade`);
+          await pgPool.query(`drop schema ${schema} cascade`);
         },
       };
     },
