@@ -192,7 +192,7 @@ export function parseJob(fields: Fields): NewJob<unknown> {
   const { data, id, delay, runAt, keepId, replace, cron, timeZone, ...rest } = fields;
   rejectFields('add', rest);
   if (data === undefined) throw invalidArgument('data', 'is required');
-  const delayMs = parseDurationMs(requireText('delay', delay ?? '0s'));
+  const delayMs = parseDurationMs(requireText('delay', delay === undefined ? '0s' : delay));
   if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');
   if (delayMs > MAX_TTL_MS)
     throw invalidArgument('delay', `must be at most ${MAX_TTL_MS / 86_400_000}d`);

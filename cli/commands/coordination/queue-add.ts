@@ -129,7 +129,7 @@ async function addAll(queue: Queue<unknown>, input: Input, defaults: JobFields) 
   return { added, skipped: stored - added };
 }
 
-/** Adds nothing if one of the records is invalid. */
+/** Adds nothing if one of the records is malformed. */
 async function addBatch(queue: Queue<unknown>, records: InputRecord[], defaults: JobFields) {
   const jobs = records.map((record) => parseJobLine(record, defaults));
   return queue.addMany(jobs).catch((error: unknown) => {

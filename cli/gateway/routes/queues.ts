@@ -17,6 +17,7 @@ import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
 import type { Queue, TransactionContext } from '../../../src/index.js';
 import { jobView } from '../../operations/queues.js';
 import { addJob, parseJob } from '../../operations/transaction-json.js';
+import type { HttpCall } from '../http-call.js';
 import { markerOf, type FailedCommit } from '../idempotency.js';
 import { HttpError } from '../problem.js';
 import { defineRoute, validate, type HttpRoute } from '../route.js';
@@ -99,7 +100,7 @@ export const QUEUE_ROUTES: readonly HttpRoute[] = [
     method: 'POST',
     path: '/v1/job-batches/{name}',
     summary:
-      'Add up to 1,000 jobs, and count those that were added. An invalid job adds nothing, but a failure can leave some added. With an Idempotency-Key, the jobs are added atomically, and must fit into a transaction.',
+      'Add up to 1,000 jobs, and count those that were added. A malformed job adds nothing, but any other failure can leave some added. With an Idempotency-Key, the jobs are added atomically, and must fit into a transaction.',
     parameters: { ...NAME_PARAMETERS, 'idempotency-key': IDEMPOTENCY_KEY },
     body: BATCH,
     response: v.object({ added: JSON_INTEGER }),
@@ -142,9 +143,8 @@ export const QUEUE_ROUTES: readonly HttpRoute[] = [
       const queue = getQueue(kv, parameters);
       const idle =
         waitMs === undefined ? undefined : await becomesIdle(queue, waitMs, call.admitAsLong());
-      // Counting reads the whole queue, which is wasted on a client that has hung up.
       if (call.outgoing.closed) return undefined;
-      const { stats, ...notableJobs } = await getQueueAdmin(queue).inspect();
+      const { stats, ...notableJobs } = await getQueueAdmin(queue).inspect(onHangUp(call));
       return { ...stats, ...notableJobs, idle };
     },
   }),
@@ -167,7 +167,7 @@ export const QUEUE_ROUTES: readonly HttpRoute[] = [
       // The size of the page is unknown until it has been read, so this reserves the most.
       call.reserve(Math.min(limit * maxValueBytes, FULL_PAGE_BYTES + maxValueBytes));
       try {
-        const options = { state, limit, after: cursor || undefined };
+        const options = { state, limit, after: cursor || undefined, signal: onHangUp(call) };
         const { jobs, next } = await getQueue(kv, parameters).list(options);
         return { jobs: jobs.map(jobView), cursor: next };
       } catch (error) {
@@ -230,18 +230,27 @@ function mapJobs<T, R>(jobs: readonly T[], convert: (job: T) => R): R[] {
   return jobs.map((job, index) => withErrorPath(`jobs[${index}]`, () => convert(job)));
 }
 
+/** Counts and lists may read the whole queue, which is wasted on a client that has hung up. */
+function onHangUp({ outgoing }: HttpCall): AbortSignal {
+  const controller = new AbortController();
+  outgoing.once('close', () => controller.abort());
+  return controller.signal;
+}
+
 async function becomesIdle(
   queue: Queue<unknown>,
   waitMs: number,
   signal: AbortSignal,
 ): Promise<boolean> {
+  const untilMs = performance.now() + waitMs;
   try {
     await queue.waitUntilIdle({ timeoutMs: Math.max(waitMs, 1), signal });
     return true;
   } catch (error) {
     // The wait has ended because the token lost its rights.
     if (signal.reason instanceof HttpError) throw signal.reason;
-    if (signal.aborted || (error instanceof KvError && error.code === 'TIMED_OUT')) return false;
+    const isTimeout = error instanceof KvError && error.code === 'TIMED_OUT';
+    if (signal.aborted || (isTimeout && performance.now() >= untilMs)) return false;
     throw error;
   }
 }

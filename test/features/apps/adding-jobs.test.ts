@@ -4,6 +4,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { describe, expect, test, vi } from 'vitest';
 import type { AddOptions } from '../../../src/index.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
 import { cutLink, startClient } from './sim-client.js';
@@ -156,16 +157,20 @@ describe('addMany', () => {
     }));
 });
 
-test('jobs with ids that are added together share commits', () =>
-  withThreeNodes(async (_, sim) => {
-    let commits = 0;
+test.each([
+  [3, 4],
+  [5, 64],
+])('on %i nodes, 64 jobs with ids that are added together take %i commits', (nodes, expected) =>
+  withSimCluster(nodes, {}, async (sim) => {
+    const commitIds = new Set<string>();
     const { kv } = await startClient(sim, 'producer', (call, link) => {
-      if (call.kind === 'commit') commits++;
+      if (call.kind === 'commit') commitIds.add(String(Buffer.from(call.key)));
       link.send(call);
     });
     await Promise.all(upTo(64).map((n) => kv.queue('q').add(n, { id: `${n}` })));
-    expect([commits, (await kv.queue('q').stats()).waiting]).toEqual([4, 64]);
-  }));
+    expect([commitIds.size, (await kv.queue('q').stats()).waiting]).toEqual([expected, 64]);
+  }),
+);
 
 describe('an idle worker on the connection that adds a job', () => {
   test("claims it in the put, and runs it outside the adder's async context", () =>

@@ -161,3 +161,14 @@ test('jobs that were caught in two crashes are handed out one at a time', () =>
       await new RemoteJob(keysOf(kv), (claimed[index] as ReceivedJob).receipt).finish();
     }
   }));
+
+test('jobs that were caught in two crashes go to different workers at once', () =>
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
+    await kv.queue('q').addMany(upTo(3).map((data) => ({ data })));
+    for (const _ of upTo(2)) await Promise.all(upTo(3).map(() => claim(kv, { leaseMs: 500 })));
+    const jobs = await Promise.all(
+      upTo(3).map((n) => claim(kv, { worker: `${n}`, waitMs: 2_000 })),
+    );
+    expect(jobs.filter(Boolean)).toHaveLength(3);
+  }));

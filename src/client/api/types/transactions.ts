@@ -62,7 +62,10 @@ export interface TransactionWrites<V, In = never> {
   put(key: Key, value: V | In, options?: Lifetime): void;
   /** Deletes a key at the commit. */
   delete(key: Key): void;
-  /** Adds a job at the commit. Counts as one key, two with `id`, or three with `replace` or `cron`. */
+  /**
+   * Adds a job at the commit. Counts as one key, or two with `id`. With `replace`, `cron` or an `id`
+   * that a queue has generated, it counts as three.
+   */
   add<T, I = never>(queue: Queue<T, unknown, I>, data: T | I, options?: AddOptions): void;
   /** Appends events to a stream at the commit. Counts as one key. */
   append<E, I = never>(stream: StreamOf<E, I>, events: readonly (E | I)[]): void;
@@ -137,7 +140,10 @@ export interface Transaction<V, Found = V, In = never> {
   put(key: Key, value: V | In, options?: Lifetime): this;
   /** Deletes a key when the transaction commits. */
   delete(key: Key): this;
-  /** Adds a job at the commit. Counts as one key, two with `id`, or three with `replace` or `cron`. */
+  /**
+   * Adds a job at the commit. Counts as one key, or two with `id`. With `replace`, `cron` or an `id`
+   * that a queue has generated, it counts as three.
+   */
   add<T, I = never>(queue: Queue<T, unknown, I>, data: T | I, options?: AddOptions): this;
   /** Appends events when the transaction commits. `expected` acts as a check. Counts as one key. */
   append<E, I = never>(

@@ -1,6 +1,7 @@
 // Stores the jobs of `queue.add` and `queue.addMany`. A job without an id is one put. Jobs with ids
 // need a transaction, which those of one event loop turn share.
 
+import { findGroup } from '../../../core/cluster/key-groups.js';
 import { invalidArgument, KvError } from '../../../core/errors.js';
 import {
   MAX_TRANSACTION_BYTES,
@@ -10,16 +11,17 @@ import { nextTurn } from '../../../io/ports/timers.js';
 import { checkIterable, checkObject, withErrorPath } from '../../api/checks.js';
 import type { AddOptions, NewJob } from '../../api/types/queues.js';
 import { perConnection } from '../../connection/connection.js';
-import { viewOf } from '../../keys/view.js';
+import { viewOf, type View } from '../../keys/view.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { commitConditionally } from '../../transactions/conditional-commit.js';
 import type { PatternContext } from '../pattern-context.js';
 import type { JobInsert } from './job-insert.js';
+import type { CheckedJob } from './job-options.js';
 import type { QueueKeys } from './job-record.js';
 import { putDueJob } from './job-runner.js';
 
 /** How much `addMany` has in flight: enough to fill messages and group commits. */
-const MAX_JOBS_IN_FLIGHT = 512;
+const MAX_JOBS_IN_FLIGHT = 1_024;
 const MAX_BYTES_IN_FLIGHT = 8 * 2 ** 20;
 
 interface SharedCommit {
@@ -54,8 +56,9 @@ function joinCommit<T>(
   insert: JobInsert<T>,
 ): Promise<unknown> {
   const openCommits = getOpenCommits(connection);
-  // A job that may replace another can fail its commit, so it takes a whole one.
-  const keyCount = insert.job.replace || insert.job.repeat ? MAX_TRANSACTION_KEYS : insert.keyCount;
+  const keyCount = canShareCommit(viewOf(jobs), insert.job)
+    ? insert.keyCount
+    : MAX_TRANSACTION_KEYS;
   let commit = openCommits.get(id);
   if (
     commit === undefined ||
@@ -76,6 +79,16 @@ function joinCommit<T>(
   commit.keyCount += keyCount;
   commit.bytes += insert.job.bytes;
   return commit.committed;
+}
+
+/**
+ * Jobs that share a commit fail together, so none may have a reason of its own to fail: a job that it
+ * must not replace, or replicas that the others do not need.
+ */
+function canShareCommit<V>({ connection, prefix }: View<V>, job: CheckedJob<unknown>): boolean {
+  const { placement, keyGroups } = connection.map;
+  if (job.replace || job.repeat) return false;
+  return placement?.members.length === placement?.replicas || (keyGroups && !!findGroup(prefix));
 }
 
 /** Implements `queue.addMany`. `add` stores one job. */

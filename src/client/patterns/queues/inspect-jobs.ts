@@ -34,7 +34,7 @@ const MAX_LISTED_JOBS = 1_000;
 const DEFAULT_LISTED_JOBS = 100;
 /** A page ends with the job that reaches this size. */
 export const FULL_PAGE_BYTES = 4 * 2 ** 20;
-const LIST_OPTIONS = listOptions<ListJobsOptions>()(['state', 'limit', 'after']);
+const LIST_OPTIONS = listOptions<ListJobsOptions>()(['state', 'limit', 'after', 'signal']);
 const WAIT_OPTIONS = listOptions<WaitUntilIdleOptions>()([...DEADLINE]);
 const IDLE_POLL_BACKOFF = { baseMs: 5, maxMs: 250 };
 /** The oldest key usually shows that a queue is busy, so a poll reads small pages. */
@@ -81,7 +81,7 @@ export async function listJobs<T>(
   const jobs: JobInfo<T>[] = [];
   let bytes = 0;
   let last: ListedJob<T> | undefined;
-  for await (const listed of scanJobs(keys, state, after)) {
+  for await (const listed of scanJobs(keys, options)) {
     if (last && (jobs.length === limit || bytes >= FULL_PAGE_BYTES))
       return { jobs, next: last.namespace + Buffer.from(last.key).toString('base64url') };
     jobs.push(listed.job);
@@ -96,12 +96,15 @@ export async function* listDeadLetters<T>(keys: QueueKeys<T>): AsyncGenerator<De
     yield await readDeadLetter(keys, entry);
 }
 
-export async function inspectQueue<T>(keys: QueueKeys<T>): Promise<QueueStatus> {
+export async function inspectQueue<T>(
+  keys: QueueKeys<T>,
+  signal?: AbortSignal,
+): Promise<QueueStatus> {
   const { jobs, dead, connection } = keys;
   const stats = { waiting: 0, delayed: 0, running: 0, oldestAgeMs: 0, dead: 0 };
   let oldest: JobInfo<T> | undefined;
   let longest: JobInfo<T> | undefined;
-  for await (const { key, value } of jobs.scan()) {
+  for await (const { key, value } of jobs.scan({ signal })) {
     const job = describeJob(keys, jobKeyToText(key), value);
     const { state, runAtMs = Infinity, startedAtMs = Infinity } = job;
     stats[state] += 1;
@@ -115,7 +118,7 @@ export async function inspectQueue<T>(keys: QueueKeys<T>): Promise<QueueStatus> 
     worker: longest.worker ?? '',
     runningMs: sinceMs(longest.startedAtMs),
   };
-  stats.dead += await dead.count(/* prefix */ '');
+  stats.dead += await dead.count(/* prefix */ '', { signal });
   return { stats, oldestId: oldest?.id, longestRunning };
 }
 
@@ -157,11 +160,12 @@ export async function waitUntilIdle<T>(
 /** Yields the jobs that follow the position `after`, and then the dead letters. */
 async function* scanJobs<T>(
   keys: QueueKeys<T>,
-  state: JobState | undefined,
-  after: string | undefined,
+  { state, after, signal }: ListJobsOptions,
 ): AsyncGenerator<ListedJob<T>> {
-  const rangeIn = (namespace: string) =>
-    after?.startsWith(namespace) ? { after: Buffer.from(after.slice(1), 'base64url') } : {};
+  const rangeIn = (namespace: string) => ({
+    after: after?.startsWith(namespace) ? Buffer.from(after.slice(1), 'base64url') : undefined,
+    signal,
+  });
   if (state !== 'dead' && !after?.startsWith('d')) {
     const isDueState = state === 'waiting' || state === 'running';
     for await (const { key, value } of keys.jobs.scan(rangeIn('j'))) {

@@ -24,6 +24,7 @@ const ADD_OPTIONS = listOptions<AddOptions>()([
   'timeZone',
 ]);
 const MAX_ID_BYTES = 256;
+const TICK_SUFFIX_BYTES = '@2030-01-01T00:00:00.000Z'.length;
 /** As Unix milliseconds, this is in 1973. A lower number is most likely seconds or a delay. */
 const MIN_RUN_AT_MS = 100_000_000_000;
 
@@ -51,7 +52,7 @@ export function checkJob<T>(
   const { id, runAt, cron, timeZone = 'UTC' } = options;
   if (id !== undefined && typeof id !== 'string')
     throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
-  if (id !== undefined) checkName('id', id, MAX_ID_BYTES);
+  if (id !== undefined) checkName('id', id, MAX_ID_BYTES - (cron ? TICK_SUFFIX_BYTES : 0));
   const delayMs = checkInteger('delayMs', options.delayMs ?? 0, 0, MAX_TTL_MS);
   const runAtMs = runAt === undefined ? 0 : checkRunAt(runAt, connection.wallMs());
   // 0 means the same as no `keepIdMs`.

@@ -43,6 +43,8 @@ export type Send = <R>(request: () => Promise<R>) => Promise<R>;
 export interface Demand extends Urgency {
   /** The `retries` of the taker that gets the next job. */
   readonly retries: number;
+  /** Names the process in which that taker runs the job. Empty for this one. */
+  readonly process: string;
   /** Called if there is no job. Returns the milliseconds until the demand may have changed. */
   onNoJob?(): number;
 }
@@ -185,7 +187,7 @@ export class JobRunner<T> {
     const { takers, stopping } = this;
     const demand = takers.getDemand();
     if (demand === undefined) return Infinity;
-    const found = await (this.#suspects.hasStartableDeferred
+    const found = await (this.#suspects.hasStartableDeferred(demand.process)
       ? this.#suspects.takeDeferred()
       : this.#selector.next(demand, stopping));
     if (found === undefined || stopping.aborted) return undefined;
@@ -194,16 +196,18 @@ export class JobRunner<T> {
       return Math.min(found, suspectCheckMs, demand.onNoJob?.() ?? Infinity);
     }
     // A new job may have used up the capacity in the meantime.
-    const retries = takers.getDemand()?.retries;
-    if (retries === undefined) {
-      this.#release(jobKeyToText(found.key), /* isDeleted */ false);
-      return undefined;
-    }
-    const suspicion = assessJob(found.value, retries);
-    if (suspicion && !this.#suspects.mayStart(suspicion))
-      this.#suspects.defer(found.key, suspicion);
-    else takers.accept(this.#createOffer(found, suspicion && this.#suspects.start(suspicion)));
+    const taker = takers.getDemand();
+    if (taker === undefined) this.#release(jobKeyToText(found.key), /* isDeleted */ false);
+    else this.#offerOrDefer(found, taker);
     return undefined;
+  }
+
+  #offerOrDefer(found: FoundJob<JobValue<T>>, { retries, process }: Demand): void {
+    const suspicion = assessJob(found.value, retries);
+    if (suspicion && !this.#suspects.mayStart(suspicion, process))
+      return this.#suspects.defer(found.key, suspicion);
+    const endSuspect = suspicion && this.#suspects.start(suspicion, process);
+    this.takers.accept(this.#createOffer(found, endSuspect));
   }
 
   #createOffer(found: FoundJob<JobValue<T>>, endSuspect: (() => void) | undefined): JobOffer<T> {
@@ -336,8 +340,8 @@ export class JobRunner<T> {
 }
 
 /**
- * A claim that failed with an unknown outcome may have used up an attempt, so this tries to refund
- * it in the background. If that fails too, the job becomes due when the lease expires.
+ * A claim that failed with an unknown outcome may have used up an attempt, so this refunds it in
+ * the background, for as long as `send` retries. Without the refund, the job becomes due when the lease expires.
  */
 function undoClaim<T>(
   claim: JobClaim<T>,
