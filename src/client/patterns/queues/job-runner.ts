@@ -341,7 +341,8 @@ export class JobRunner<T> {
 
 /**
  * A claim that failed with an unknown outcome may have used up an attempt, so this refunds it in
- * the background, for as long as `send` retries. Without the refund, the job becomes due when the lease expires.
+ * the background, for as long as `send` retries. Without the refund, the job becomes due when the
+ * lease expires.
  */
 function undoClaim<T>(
   claim: JobClaim<T>,
