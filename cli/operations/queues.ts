@@ -46,7 +46,9 @@ export function jobView<Job extends Pick<JobInfo<unknown>, `${keyof JobTimes}Ms`
   return { ...rest, runAt, startedAt, failedAt };
 }
 
-/** Returns the queue's internal operations. The SDK loads on demand, so that kvctl starts quickly. */
+/**
+ * Returns the queue's internal operations. The SDK loads on demand, so that kvctl starts quickly.
+ */
 export async function loadQueueAdmin(queue: Queue<unknown>) {
   return (await import('../../src/client/patterns/queues/queue.js')).getQueueAdmin(queue);
 }

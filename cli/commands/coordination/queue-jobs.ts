@@ -1,4 +1,5 @@
-// The subcommands of `kvctl queue` that read the jobs of one queue: `list`, `get`, `dead` and `wait`.
+// The subcommands of `kvctl queue` that read the jobs of one queue: `list`, `get`, `dead` and
+// `wait`.
 
 import type { JobInfo, JobState, Queue } from '../../../src/index.js';
 import { JOB_STATES } from '../../operations/job-states.js';

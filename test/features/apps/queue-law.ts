@@ -113,7 +113,8 @@ export function checkQueue({
 
     await Promise.all(upTo(BACKLOG_JOBS).map((n) => add(n)));
     for (const _ of upTo(WORKERS)) await startWorker();
-    // A worker adds every second job, which it may claim in the put. It may also die before that ends.
+    // A worker adds every second job, which it may claim in the put. It may also die before that
+    // ends.
     const later = upTo(LATER_JOBS).map(async (n) => {
       await sim.sleep(20 * n);
       if (n % 2 === 0) await add(BACKLOG_JOBS + n);

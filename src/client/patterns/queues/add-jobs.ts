@@ -82,8 +82,8 @@ function joinCommit<T>(
 }
 
 /**
- * Jobs that share a commit fail together, so none may have a reason of its own to fail: a job that it
- * must not replace, or replicas that the others do not need.
+ * Jobs that share a commit fail together, so none may have a reason of its own to fail: a job that
+ * it must not replace, or replicas that the others do not need.
  */
 function canShareCommit<V>({ connection, prefix }: View<V>, job: CheckedJob<unknown>): boolean {
   const { placement, keyGroups } = connection.map;

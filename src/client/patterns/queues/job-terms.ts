@@ -48,7 +48,10 @@ export function fail(
   return { state: 'delayed', delayMs: getDelayMs(), attempts: attempt, error };
 }
 
-/** Returns the delay after a failed attempt. Jitter spreads the retries of jobs that failed together. */
+/**
+ * Returns the delay after a failed attempt. Jitter spreads the retries of jobs that failed
+ * together.
+ */
 export function backoffAfter(connection: Connection, attempt: number, backoffMs: number): number {
   const delayMs = Math.min(backoffMs * 2 ** Math.min(attempt - 1, MAX_DOUBLINGS), MAX_BACKOFF_MS);
   return delayMs + (connection.randomHash() % (Math.floor(delayMs * MAX_JITTER) + 1));

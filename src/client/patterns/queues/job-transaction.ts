@@ -30,7 +30,10 @@ export class JobTransaction<T> {
     this.unreadable = tx.in(keys.unreadable);
   }
 
-  /** Runs `change` in a transaction of its own. It runs again after a conflict. `through` has the request options. */
+  /**
+   * Runs `change` in a transaction of its own. It runs again after a conflict. `through` has the
+   * request options.
+   */
   static run<T, R>(
     keys: QueueKeys<T>,
     change: (tx: JobTransaction<T>) => Promise<R>,

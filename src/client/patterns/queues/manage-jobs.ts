@@ -7,7 +7,9 @@ import type { JobTransaction } from './job-transaction.js';
 /** What a removal may delete. Only 'anything' also frees an id that is kept after a success. */
 export type Removable = 'anything' | 'job' | 'dead letter';
 
-/** Replaces a dead letter with a job of the same id. Returns the id, or undefined if there is none. */
+/**
+ * Replaces a dead letter with a job of the same id. Returns the id, or undefined if there is none.
+ */
 export async function retryDeadLetter<T>(
   tx: JobTransaction<T>,
   id: string,
