@@ -190,7 +190,8 @@ export class JsonTransaction {
  */
 export function parseJob(fields: Fields): NewJob<unknown> {
   const { data, id, delay, runAt, keepId, replace, cron, timeZone, ...rest } = fields;
-  rejectFields('add', rest);
+  const [unknown] = Object.keys(rest);
+  if (unknown !== undefined) throw invalidArgument(unknown, 'is not a field of a job');
   if (data === undefined) throw invalidArgument('data', 'is required');
   const delayMs = parseDurationMs(requireText('delay', delay === undefined ? '0s' : delay));
   if (delayMs === undefined) throw invalidArgument('delay', 'must be a duration, such as "30s"');

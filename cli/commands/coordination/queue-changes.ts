@@ -33,8 +33,16 @@ export function cancelCommand(): KvCommand {
   const change: Change = {
     verb: 'cancelled',
     item: 'job',
-    whySkipped: 'not a waiting, delayed or running job',
-    apply: async (queue, id) => (await loadQueueAdmin(queue)).remove(id, 'job'),
+    whySkipped: 'not a waiting, delayed or running job. Check --namespace',
+    async apply(queue, id) {
+      const { worker } = (await queue.get(id)) ?? {};
+      const wasFound = await (await loadQueueAdmin(queue)).remove(id, 'job');
+      if (wasFound && worker !== undefined)
+        note(
+          printable(`${id} was running on ${worker}. If its handler hangs, restart that worker.`),
+        );
+      return wasFound;
+    },
   };
   return createQueueCommand('cancel', 'delete waiting, delayed or running jobs permanently')
     .argument('<ids...>', 'ids from `kvctl queue list`')
@@ -65,7 +73,7 @@ export function removeCommand(): KvCommand {
   return createDeadLetterCommand('remove', 'delete dead letters permanently', {
     verb: 'removed',
     item: 'dead letter',
-    whySkipped: 'not a dead letter',
+    whySkipped: 'not a dead letter. For other jobs, use kvctl queue cancel',
     apply: async (queue, id) => (await loadQueueAdmin(queue)).remove(id, 'dead letter'),
   });
 }

@@ -1,7 +1,7 @@
 // Validates arguments. The `check…` functions throw INVALID_ARGUMENT, naming `field`.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { MAX_TIMEOUT_MS } from '../../core/limits.js';
+import { MAX_TIMEOUT_MS, MAX_TTL_MS } from '../../core/limits.js';
 import {
   type Consistency,
   isConsistency,
@@ -78,6 +78,16 @@ export function checkInteger(field: string, value: number, min: number, max: num
   throw invalidArgument(
     field,
     `must be a whole number from ${min} to ${max}, got ${formatValue(value)}`,
+  );
+}
+
+/** Rounds a computed delay up to whole milliseconds. */
+export function checkDelay(field: string, delayMs: number): number {
+  return checkInteger(
+    field,
+    typeof delayMs === 'number' ? Math.ceil(delayMs) : delayMs,
+    0,
+    MAX_TTL_MS,
   );
 }
 

@@ -181,8 +181,10 @@ function isRecord(value: unknown): value is Record<string, unknown> {
 }
 
 function formatUsage(method: string, knownNames: OptionNames): string {
-  if (method === 'queue.add')
-    return `Call add(data, { ${[...knownNames].join(', ')} }): a job has no name.`;
+  if (method === 'queue.add') {
+    const options = knownNames.size === 0 ? 'options' : `{ ${[...knownNames].join(', ')} }`;
+    return `Call add(data, ${options}): a job has no name.`;
+  }
   if (knownNames.size === 0) return `${method} takes no options.`;
   // `lockAge` is an internal option, so it is not advertised.
   return `${method} takes { ${[...knownNames].filter((name) => name !== 'lockAge').join(', ')} }.`;
@@ -201,6 +203,7 @@ function suggestOption(name: string, knownNames: OptionNames): string | undefine
     equivalents.find((ours) => knownNames.has(ours)) ??
     [...knownNames].find((ours) => isTypoOf(ours.toLowerCase(), input));
   if (meant === undefined) return FOREIGN_NAME_ADVICE.find(matchesInput)?.[0];
+  if (input.endsWith('attempts')) return `Did you mean ${meant}, which is one less?`;
   return `Did you mean ${meant}${meant.endsWith('Ms') ? ' (in milliseconds)' : ''}?`;
 }
 

@@ -92,9 +92,10 @@ test('the steps that rename keys into groups move only the named data', async ()
 test('the commands that monitor, repair and empty a queue touch no other queue', async () => {
   await Promise.all(NEIGHBORS.map(addDeadLetter));
   const others = await contentsOf(kv);
-  const [, status, dead, retry, remove] = commandsUnder('cli/README.md', 'Monitor queues').map(
-    (command) => command.replace('mail', NAME),
-  ) as [string, string, string, string, string];
+  const commands = commandsUnder('cli/README.md', 'Monitor queues');
+  const [status, dead, retry, remove] = ['status', 'dead', 'retry', 'remove'].map((name) =>
+    commands.find((command) => command.includes(`${name} 'mail'`))?.replace('mail', NAME),
+  ) as [string, string, string, string];
   await run(status);
   await addDeadLetter(NAME);
   expect((await run(dead)).match(/welcome-ada/g)).toHaveLength(1);

@@ -3,7 +3,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { describe, expect, test, vi } from 'vitest';
-import type { AddOptions } from '../../../src/index.js';
+import { DelayedError, type AddOptions } from '../../../src/index.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
@@ -88,11 +88,23 @@ describe('replace', () => {
         queue.work((data) => events.push(data), options);
         for (const data of ['newer', 'newest']) await queue.add(data, REPLACE);
         await queue.waitUntilIdle();
-        // After a crash, the old job may get another attempt before its replacement is found.
-        const expected = ['old', 'old ends', 'newest'];
-        expect(events.filter((event, index) => index < 2 || event !== 'old')).toEqual(expected);
-        expect([events.at(-1), await kv.count('queue/')]).toEqual(['newest', 0]);
+        expect([events, await kv.count('queue/')]).toEqual([['old', 'old ends', 'newest'], 0]);
       }),
+  );
+
+  test.each(['fails', 'is postponed'])('does not run a job again that %s', (end) =>
+    withThreeNodes(async (kv, sim) => {
+      const queue = kv.queue<string>('q');
+      const handler = vi.fn(async () => {
+        await queue.add('new', { ...REPLACE, delayMs: HOUR_MS });
+        throw end === 'fails' ? new Error('down') : new DelayedError(100.5);
+      });
+      await queue.add('old', REPLACE);
+      queue.work(handler, { onError() {} });
+      await sim.sleep(5_000);
+      expect(handler).toHaveBeenCalledOnce();
+      expect((await queue.list()).jobs).toMatchObject([{ data: 'new' }]);
+    }),
   );
 
   test('never loses the last value, and never overlaps, whenever it arrives', () =>

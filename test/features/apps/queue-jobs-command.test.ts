@@ -73,7 +73,7 @@ test.each([
   ['1 --run-at 2030-02-30T00:00Z', '', 'a time with a zone'],
   ['--id a', '{"data":1}', '--id: needs the data'],
   ['--file -', '{"data":1}\n{"to":1}', 'line 2: has no'],
-  ['--file -', '{"data":1,"delayMs":5}', 'line 1: delayMs: cannot be combined'],
+  ['--file -', '{"data":1,"delayMs":5}', 'line 1: delayMs: is not a field'],
   ['--file -', '{"data":1,"delay":5}', 'line 1: delay: must be text'],
   ['--file -', '{"data":1}\n\n{"data":1,"keepId":"1h"}\n', 'line 3: keepId: requires id'],
 ])('add %s with the input %j is refused', async (args, input, message) => {

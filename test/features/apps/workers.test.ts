@@ -107,7 +107,9 @@ function createFakeQueue({ scanMs = 5 * ROUND_TRIP_MS } = {}) {
       write(formatSortable(serial), { data, dueAtMs: 0, attempts: 0 });
     }
   };
-  const keys = { id: 'q', jobs, leased: { jobs }, connection } as unknown as QueueKeys<number>;
+  // No job has an id of its own.
+  const ids = { get: async () => undefined };
+  const keys = { id: 'q', jobs, ids, leased: { jobs }, connection } as unknown as QueueKeys<number>;
   return { time, pause, stored, changes, counts, addJobs, write, wallClock, keys };
 }
 

@@ -421,7 +421,7 @@ describe('an error', () => {
     ],
     [
       'POST /v1/transactions',
-      'ttl: cannot be combined with "add"',
+      'ttl: is not a field of a job',
       { body: '[{"op":"add","queue":"bad","data":1,"ttl":"1s"}]' },
     ],
     ['POST /v1/locks/%FF', 'name: must be UTF-8'],

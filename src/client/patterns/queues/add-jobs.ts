@@ -99,6 +99,8 @@ export async function addManyJobs<T>(
 ): Promise<number> {
   const toInsert = (job: NewJob<T>, index: number): JobInsert<T> => {
     checkObject(`jobs[${index}]`, job);
+    if ('name' in job)
+      throw invalidArgument(`jobs[${index}]`, 'a job has no name. Put it into data');
     if (!('data' in job)) throw invalidArgument(`jobs[${index}]`, 'must have the form { data }');
     const { data, ...options } = job;
     return withErrorPath(`jobs[${index}]`, () => createInsert(data, options));

@@ -75,7 +75,7 @@ export async function listJobs<T>(
   const { state, after, limit = DEFAULT_LISTED_JOBS } = options;
   checkInteger('limit', limit, 1, MAX_LISTED_JOBS);
   if (state !== undefined && !JOB_STATES.includes(state))
-    throw invalidArgument('state', `must be one of ${JOB_STATES.join(', ')}`);
+    throw invalidArgument('state', `must be one of ${JOB_STATES.join(', ')}. A failed job is dead`);
   if (after !== undefined && !/^[jd][\w-]+$/.test(after))
     throw invalidArgument('after', 'must be the `next` of an earlier page');
   const jobs: JobInfo<T>[] = [];

@@ -17,6 +17,8 @@ import {
   AFTER_LAST_KEY,
   jobKeyToText,
   moveUnreadableJob,
+  parseJobId,
+  parseOriginalDueAtMs,
   stateOf,
   UnreadableJob,
   type FoundJob,
@@ -228,6 +230,8 @@ export class JobRunner<T> {
             takers.report(error);
           });
         else if (value.follows && !(await this.#dropPredecessor(value.follows))) isBlocked = true;
+        else if (wasClaimedBefore(name, value) && (await this.#isReplaced(name)))
+          await keys.jobs.cas(key, { expect: { version } }, DELETE);
         else {
           const take = (claim: JobClaim<T>) =>
             send(() => claim.take({ key, value, version }, terms)).catch((error: KvError) => {
@@ -285,6 +289,11 @@ export class JobRunner<T> {
     return isStale && !(await send(renew)) ? undefined : { claim, record, leaseSendTime };
   }
 
+  async #isReplaced(name: string): Promise<boolean> {
+    const keyOfId = await this.keys.ids.get(parseJobId(name), { consistency: 'LINEARIZABLE' });
+    return (keyOfId || name) !== name;
+  }
+
   /** Deletes a job that was replaced. Returns false if it is still running. */
   async #dropPredecessor(key: string): Promise<boolean> {
     const { jobs, connection } = this.keys;
@@ -337,6 +346,11 @@ export class JobRunner<T> {
     await new Promise<void>((resolve) => (this.#endSleep = resolve));
     cancel?.();
   }
+}
+
+/** Only a claim makes a job's due time differ from that in its key. */
+function wasClaimedBefore(name: string, { dueAtMs }: JobRecord<unknown>): boolean {
+  return dueAtMs !== parseOriginalDueAtMs(name);
 }
 
 /**
