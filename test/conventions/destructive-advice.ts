@@ -77,7 +77,7 @@ export const ADVICE: readonly Advice[] = [
       ],
       'cli/commands/backup/restore.ts': keys('a way to set a key back'),
       'cli/commands/coordination/queue-add.ts': [
-        'features/apps/queue-jobs-command',
+        'features/apps/queue-jobs-command.slow',
         'advises --replace',
       ],
       'cli/commands/backup/restore-run.ts': keys('options that each do what they say'),

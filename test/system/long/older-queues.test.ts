@@ -73,14 +73,14 @@ test('an old worker leaves a repeating job alone, and can run its ticks', async 
   await queue.add('tick', { id: 'report', cron: '* * * * * *' });
   const declared = await queue.get('report');
   const runs: string[] = [];
-  await using _old = oldQueue.work((_, { id }) => runs.push(id));
+  const oldWorker = oldQueue.work((_, { id }) => runs.push(id));
   // The old worker passes the repeating job on its way to this one.
   await oldQueue.add('plain', { id: 'plain', delayMs: 2_000 });
   await expect.poll(() => runs).toEqual(['plain']);
   expect(await queue.get('report')).toEqual({ ...declared, state: 'waiting' });
   // A new worker adds the ticks, and passes them on.
-  await using _new = queue.work(() => Promise.reject(new current.DelayedError(100)));
+  const newWorker = queue.work(() => Promise.reject(new current.DelayedError(100)));
   await expect.poll(() => runs.length).toBeGreaterThan(3);
   expect(new Set(runs).size).toBe(runs.length);
-  await oldQueue.remove('report');
+  await Promise.all([oldWorker.stop(), newWorker.stop(), oldQueue.remove('report')]);
 });

@@ -46,7 +46,7 @@ export interface Demand extends Urgency {
   /** The `retries` of the taker that gets the next job. */
   readonly retries: number;
   /** Names the process in which that taker runs the job. Empty for this one. */
-  readonly process: string;
+  readonly processName: string;
   /** Called if there is no job. Returns the milliseconds until the demand may have changed. */
   onNoJob?(): number;
 }
@@ -189,7 +189,7 @@ export class JobRunner<T> {
     const { takers, stopping } = this;
     const demand = takers.getDemand();
     if (demand === undefined) return Infinity;
-    const found = await (this.#suspects.hasStartableDeferred(demand.process)
+    const found = await (this.#suspects.hasStartableDeferred(demand.processName)
       ? this.#suspects.takeDeferred()
       : this.#selector.next(demand, stopping));
     if (found === undefined || stopping.aborted) return undefined;
@@ -204,11 +204,11 @@ export class JobRunner<T> {
     return undefined;
   }
 
-  #offerOrDefer(found: FoundJob<JobValue<T>>, { retries, process }: Demand): void {
+  #offerOrDefer(found: FoundJob<JobValue<T>>, { retries, processName }: Demand): void {
     const suspicion = assessJob(found.value, retries);
-    if (suspicion && !this.#suspects.mayStart(suspicion, process))
+    if (suspicion && !this.#suspects.mayStart(suspicion, processName))
       return this.#suspects.defer(found.key, suspicion);
-    const endSuspect = suspicion && this.#suspects.start(suspicion, process);
+    const endSuspect = suspicion && this.#suspects.start(suspicion, processName);
     this.takers.accept(this.#createOffer(found, endSuspect));
   }
 
