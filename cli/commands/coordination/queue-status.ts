@@ -115,7 +115,7 @@ async function showStatus(settings: Settings, names: string[], flags: StatusFlag
   if (problemCount > problems.length)
     problems.push(`and ${formatCount(problemCount - problems.length)} more`);
   const advice =
-    'For a backlog or a long run, check the workers. See also `kvctl queue cancel --help` and `kvctl queue dead --help`.';
+    'For a backlog or a long run, check the workers, and see `kvctl queue cancel --help`. For dead letters, run `kvctl queue dead QUEUE`. The manual has a runbook under "A job is stuck".';
   throw new CommandFailure(EXIT.overLimit, 'OVER_LIMIT', problems.join('; '), advice);
 }
 

@@ -142,6 +142,8 @@ describe('addMany', () => {
       const message = expect.stringContaining('jobs[1999].delayMs') as unknown;
       await expect(kv.queue('q').addMany(jobs)).rejects.toMatchObject({ ...INVALID, message });
       await expect(kv.queue('q').addMany([{ to: 'ada' }] as never)).rejects.toThrow('{ data }');
+      const misnamed = [{ data: 1, delay: 5 }] as never;
+      await expect(kv.queue('q').addMany(misnamed)).rejects.toThrow('jobs[0]: unknown option');
       expect(await kv.count('')).toBe(0);
     }));
 

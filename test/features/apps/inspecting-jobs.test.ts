@@ -7,6 +7,7 @@ import type { JobInfo, JobState, Queue } from '../../../src/index.js';
 import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
+import { connectTo } from '../watch/sim-watcher.js';
 
 const STATES: readonly JobState[] = ['dead', 'running', 'waiting', 'delayed'];
 
@@ -79,6 +80,20 @@ test.each([{ state: 'active' }, { limit: 0 }, { after: '?' }])('list refuses %j'
     await expect(kv.queue('q').list(options as never)).rejects.toMatchObject(INVALID);
   }),
 );
+
+test('a list that has to read the whole queue can be canceled on the way', () =>
+  withThreeNodes(async (kv, sim) => {
+    await kv.queue('q').addMany(upTo(1_500).map((data) => ({ data })));
+    const stop = new AbortController();
+    let pageCount = 0;
+    const reader = await connectTo(sim.world, 'reader', (link, request, signal) => {
+      if (request.kind === 'scan' && ++pageCount === 2) stop.abort();
+      return link.fetchPage(request, signal);
+    });
+    const listing = reader.queue('q').list({ state: 'running', signal: stop.signal });
+    await expect(listing).rejects.toMatchObject({ code: 'CANCELLED' });
+    expect(pageCount).toBe(2);
+  }));
 
 test('remove cancels a job in any state, and aborts a running one', () =>
   withThreeNodes(async (kv, sim) => {

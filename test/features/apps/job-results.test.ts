@@ -2,9 +2,11 @@
 // The tests run on a simulated cluster, in virtual time.
 
 import { expect, test, vi } from 'vitest';
-import { DelayedError, UnrecoverableError, type Job } from '../../../src/index.js';
+import { TransactionCoordinator } from '../../../src/coordinator/transactions/transaction-coordinator.js';
+import { DelayedError, KvError, UnrecoverableError, type Job } from '../../../src/index.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
+import { around } from '../transactions/interference.js';
 import { connectTo } from '../watch/sim-watcher.js';
 
 const fail = () => Promise.reject(new Error('down'));
@@ -89,6 +91,20 @@ test('a job keeps its generated id through retries, a dead letter and retry', ()
     }
     await queue.waitUntilIdle();
     expect([ids, await kv.count('queue/')]).toEqual([upTo(5).map(() => id), 0]);
+  }));
+
+test('a cluster that has no transactions yet gets long retries and dead letters all the same', () =>
+  withThreeNodes(async (kv, sim) => {
+    const refuse = vi.fn(() => new KvError('NOT_SUPPORTED', 'not finalized'));
+    around(TransactionCoordinator, 'begin', refuse);
+    const queue = kv.queue('q');
+    const id = await queue.add('mail');
+    const handler = vi.fn(fail);
+    queue.work(handler, { ...QUIET, retries: 1, backoffMs: 11_000 });
+    expect(await sim.until(() => handler.mock.calls.length === 2)).toBeGreaterThan(11_000);
+    await queue.waitUntilIdle();
+    expect(await all(queue.deadLetters())).toMatchObject([{ id, data: 'mail', attempts: 2 }]);
+    expect([refuse.mock.calls.length, await kv.count('queue/')]).toEqual([2, 1]);
   }));
 
 test("adding under a dead letter's id runs the job with the new data", () =>

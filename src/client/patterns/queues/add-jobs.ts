@@ -10,13 +10,14 @@ import {
 import { nextTurn } from '../../../io/ports/timers.js';
 import { checkIterable, checkObject, withErrorPath } from '../../api/checks.js';
 import type { AddOptions, NewJob } from '../../api/types/queues.js';
+import { checkNames } from '../../api/unknown-options.js';
 import { perConnection } from '../../connection/connection.js';
 import { viewOf, type View } from '../../keys/view.js';
 import { runLinearizable } from '../../transactions/coalescing/retry-context.js';
 import { commitConditionally } from '../../transactions/conditional-commit.js';
 import type { PatternContext } from '../pattern-context.js';
 import type { JobInsert } from './job-insert.js';
-import type { CheckedJob } from './job-options.js';
+import { ADD_OPTIONS, type CheckedJob } from './job-options.js';
 import type { QueueKeys } from './job-record.js';
 import { putDueJob } from './job-runner.js';
 
@@ -103,6 +104,7 @@ export async function addManyJobs<T>(
       throw invalidArgument(`jobs[${index}]`, 'a job has no name. Put it into data');
     if (!('data' in job)) throw invalidArgument(`jobs[${index}]`, 'must have the form { data }');
     const { data, ...options } = job;
+    checkNames(`jobs[${index}]`, ADD_OPTIONS, options);
     return withErrorPath(`jobs[${index}]`, () => createInsert(data, options));
   };
   if (!(Symbol.asyncIterator in Object(jobs))) checkIterable('jobs', jobs as Iterable<unknown>);
@@ -145,7 +147,7 @@ export async function addManyJobs<T>(
     `${error.message} (the first ${index} jobs are stored${uncertain})`,
     {
       outcome: 'unknown',
-      advice: `Continue with jobs[${index}]. Only a job with an id cannot be added twice.`,
+      advice: `Continue with jobs[${index}]. A job that is sent again may run twice, unless it has an id and keepIdMs.`,
       cause: error,
     },
   );

@@ -14,7 +14,7 @@ import type { Connection } from '../../connection/connection.js';
 import { BOOKKEEPING_BYTES, type Repeat } from './job-record.js';
 import { checkRepeat } from './repeating-jobs.js';
 
-const ADD_OPTIONS = listOptions<AddOptions>()([
+export const ADD_OPTIONS = listOptions<AddOptions>()([
   'delayMs',
   'runAt',
   'id',
