@@ -15,7 +15,7 @@ const LONG = ['system/long/**/*'];
 const VIRTUAL = ['**/*.virtual'];
 /** The longest virtual tests, which sweep over seeds or loads. The CI gate has no time for them. */
 const SWEEPS = [
-  'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses,weak-writes}.virtual',
+  'sim/tests/{around,call-order,copies,defects,expired-values,hot-key,pauses,stage-defects,weak-writes}.virtual',
   'features/apps/queue-law.virtual',
   'features/backup/contended-keys.virtual',
   'features/console/fault-pairs.virtual',
@@ -26,7 +26,7 @@ const SWEEPS = [
   'unit/client/overload.virtual',
   'features/guarantees/*.virtual',
   'features/guards/model.virtual',
-  'features/stages/model/model.virtual',
+  'features/stages/{faults,model/model}.virtual',
 ];
 /** Slow because they wait for real processes, sockets or disks. */
 const SLOW = ['**/*.slow'];
