@@ -325,7 +325,7 @@ describe('an error', () => {
   test.each([
     [['get'], "missing required argument 'key'"],
     [['gte', 'x'], 'Did you mean get?'],
-    [['queue', 'list'], "unknown command 'list' [USAGE]\n  See --help."],
+    [['queue', 'pause'], "unknown command 'pause' [USAGE]\n  See --help."],
     [['set', 'x', 'y'], "unknown command 'set' [USAGE]\n  The command is: kvctl put KEY VALUE"],
     [['cluster', 'health'], 'kvctl cluster status'],
     [['del'], "missing required argument 'keys'"],
