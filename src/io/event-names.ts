@@ -27,6 +27,7 @@ interface Events {
     | 'stopping'
     | 'failed'
     | 'refused'
+    | 'queue-error'
     | 'node-lost'
     | 'node-connected'
     | 'identity-rejected'

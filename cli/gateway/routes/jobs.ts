@@ -22,6 +22,8 @@ import {
 } from '../../../src/client/internal.js';
 import { invalidArgument } from '../../../src/core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
+import { errorView } from '../../output/failure.js';
+import type { GatewayContext } from '../context.js';
 import type { HttpCall } from '../http-call.js';
 import { markerOf } from '../idempotency.js';
 import { HttpError } from '../problem.js';
@@ -92,6 +94,7 @@ export const JOB_ROUTES: readonly HttpRoute[] = [
           // Reserves memory for the response first, so that an overloaded gateway claims no job.
           reserve: (data) => call.reserve(Buffer.byteLength(JSON.stringify({ data }))),
           release: () => call.releaseBytes(),
+          onError: createErrorLogger(call.context, keys.prefix),
         });
       const marker = markerOf(kv, parameters, call);
       const job = await (marker?.acquire({
@@ -187,4 +190,12 @@ function staleReceiptError(queue: string): HttpError {
     advice:
       'Stop working on the job. It has ended, or its lease expired and another worker has claimed it.',
   });
+}
+
+/** The function outlives its request, so it must not refer to it. */
+function createErrorLogger({ log }: GatewayContext, prefix: string): (error: unknown) => void {
+  return (error) => {
+    const { code, message } = errorView(error);
+    log.writeCombined('warn', 'gateway.queue-error', `${prefix}: ${message}`, { code });
+  };
 }

@@ -83,4 +83,9 @@ export function injectRandomFault(
 }
 
 /** The options of a job claim whose caller reserves no memory for the job's data. */
-export const REMOTE_WORKER = { worker: 'remote', reserve: () => {}, release: () => {} };
+export const REMOTE_WORKER = {
+  worker: 'remote',
+  reserve: () => {},
+  release: () => {},
+  onError: () => {},
+};

@@ -36,6 +36,16 @@ const useReceipt = (method: string, queue: string, { json }: HttpResult, query =
 const waitForClaims = (count: number) =>
   expect.poll(() => gateway.metric('long_requests_in_flight')).toBe(count);
 
+test('a tick that cannot be computed is logged, and holds up no other job', async () => {
+  const repeat = { cron: '* * * * *', timeZone: 'Mars/Olympus' };
+  const record = { data: 1, tickAtMs: 1, attempts: 0, repeat };
+  await kv.put('queue/mars/#job/0000000000000001-a#report', JSON.stringify(record));
+  await kv.queue('mars').add('mail');
+  expect((await claim('mars')).json).toMatchObject({ data: 'mail' });
+  const { msg } = await gateway.logged('gateway.queue-error');
+  expect(msg).toMatch(/^queue\/mars\/.*Mars\/Olympus/);
+});
+
 test('a claim without a wait finds a job that was just added, and otherwise gets 204', async () => {
   for (let n = 0; n < 10; n++) {
     expect(await claim('now', '')).toMatchObject({ status: 204, text: '' });
