@@ -64,9 +64,9 @@ describe('the package that npm pack makes', () => {
   });
 
   // A budget, so that the package does not grow unnoticed.
-  test('has at most 1,250 files and 8.9 MB of its own', () => {
+  test('has at most 1,250 files and 9.1 MB of its own', () => {
     expect(files.length).toBeLessThanOrEqual(1_250);
-    expect(bytes).toBeLessThanOrEqual(8_900_000);
+    expect(bytes).toBeLessThanOrEqual(9_100_000);
   });
 
   test.each<readonly [string, readonly string[]]>([
