@@ -143,9 +143,10 @@ export const QUEUE_ROUTES: readonly HttpRoute[] = [
       const queue = getQueue(kv, parameters);
       const idle =
         waitMs === undefined ? undefined : await becomesIdle(queue, waitMs, call.admitAsLong());
-      if (call.outgoing.closed) return undefined;
-      const { stats, ...notableJobs } = await getQueueAdmin(queue).inspect(onHangUp(call));
-      return { ...stats, ...notableJobs, idle };
+      return untilHangUp(call, async (signal) => {
+        const { stats, ...notableJobs } = await getQueueAdmin(queue).inspect(signal);
+        return { ...stats, ...notableJobs, idle };
+      });
     },
   }),
   defineRoute({
@@ -167,9 +168,11 @@ export const QUEUE_ROUTES: readonly HttpRoute[] = [
       // The size of the page is unknown until it has been read, so this reserves the most.
       call.reserve(Math.min(limit * maxValueBytes, FULL_PAGE_BYTES + maxValueBytes));
       try {
-        const options = { state, limit, after: cursor || undefined, signal: onHangUp(call) };
-        const { jobs, next } = await getQueue(kv, parameters).list(options);
-        return { jobs: jobs.map(jobView), cursor: next };
+        return await untilHangUp(call, async (signal) => {
+          const options = { state, limit, after: cursor || undefined, signal };
+          const { jobs, next } = await getQueue(kv, parameters).list(options);
+          return { jobs: jobs.map(jobView), cursor: next };
+        });
       } catch (error) {
         if (!isInvalid('after', error)) throw error;
         throw invalidArgument('cursor', 'must be the cursor of the previous page');
@@ -231,10 +234,17 @@ function mapJobs<T, R>(jobs: readonly T[], convert: (job: T) => R): R[] {
 }
 
 /** Counts and lists may read the whole queue, which is wasted on a client that has hung up. */
-function onHangUp({ outgoing }: HttpCall): AbortSignal {
-  const controller = new AbortController();
-  outgoing.once('close', () => controller.abort());
-  return controller.signal;
+async function untilHangUp<R>(
+  { outgoing }: HttpCall,
+  read: (signal: AbortSignal) => Promise<R>,
+): Promise<R | undefined> {
+  if (outgoing.closed) return undefined;
+  const hangUp = new AbortController();
+  outgoing.once('close', () => hangUp.abort());
+  return read(hangUp.signal).catch((error: unknown) => {
+    if (!hangUp.signal.aborted) throw error;
+    return undefined;
+  });
 }
 
 async function becomesIdle(

@@ -1,5 +1,5 @@
-// Tests scheduling, inspecting and managing jobs over HTTP, and the ways to end an attempt. The last
-// test stops `gateway`.
+// Tests scheduling, inspecting and managing jobs over HTTP, and the ways to end an attempt. The
+// last test stops `gateway`.
 
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { Gateway, requestHead } from '../../support/gateway.js';
@@ -262,6 +262,19 @@ test('a wait ends when the queue is idle, its time is up, or its client hangs up
   await call(`${finish}&delay=1h`);
   expect(await waiting).toEqual({ ...EMPTY, delayed: 1, idle: true });
 });
+
+test.each(['GET /v1/queues/long', 'GET /v1/jobs/long?state=running'])(
+  'a client that hangs up during %s is no failure of the gateway',
+  async (line) => {
+    const jobs = Array.from({ length: 1_000 }, (_, data) => ({ data }));
+    expect(await json('POST /v1/job-batches/long', { jobs })).toEqual({ added: 1_000 });
+    const socket = await gateway.send(requestHead(line));
+    socket.end();
+    // This request reads as much, and so ends after the first.
+    expect((await call(line)).status).toBe(200);
+    expect(gateway.log.filter((each) => each['code'] === 'CANCELLED')).toEqual([]);
+  },
+);
 
 test('a repeated cancel with an Idempotency-Key leaves a newer job with the id alone', async () => {
   for (const data of [1, 2]) {
