@@ -3,7 +3,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { describe, expect, test, vi } from 'vitest';
-import { DelayedError, type AddOptions } from '../../../src/index.js';
+import { DelayedError, type AddOptions, type Job } from '../../../src/index.js';
 import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
@@ -105,6 +105,49 @@ describe('replace', () => {
       expect(handler).toHaveBeenCalledOnce();
       expect((await queue.list()).jobs).toMatchObject([{ data: 'new' }]);
     }),
+  );
+
+  test('never runs the old data last, if a worker dies while it stores a success', () =>
+    withThreeNodes(async (kv, sim) => {
+      const queue = kv.queue<string>('q');
+      const runs: string[] = [];
+      const handler = (data: string) => runs.push(data);
+      const old = await startClient(sim, 'old', (call, link) => {
+        if (runs.length > 0 && Buffer.from(call.key).includes('#job/'))
+          old.process.kill(/* lostInFlight */ true);
+        else link.send(call);
+      });
+      await queue.add('old', REPLACE);
+      old.kv.queue<string>('q').work(handler, { leaseMs: 3_000 });
+      await sim.sleep(1_000);
+      // Only the index entry is gone.
+      expect([runs, await kv.count('queue/')]).toEqual([['old'], 1]);
+      await queue.add('new', REPLACE);
+      queue.work(handler);
+      await queue.waitUntilIdle();
+      expect([runs, await kv.count('queue/')]).toEqual([['old', 'new'], 0]);
+    }));
+
+  test.each([100, 11_000])(
+    'is not assumed of a job that 0.11.0 stored under a generated id, with a backoff of %i ms',
+    (backoffMs) =>
+      withThreeNodes(async (kv, sim) => {
+        const queue = kv.queue<string>('q');
+        const id = await queue.add('parent');
+        const childKey = `${id}#${id}`;
+        const child = { data: 'child', dueAtMs: Number.parseInt(id, 10) + 5_000, attempts: 0 };
+        await kv.put(`queue/q/#job/${childKey}`, JSON.stringify(child));
+        await kv.put(`queue/q/#id/${id}`, childKey);
+        const runs: string[] = [];
+        const handler = (data: string, { attempt }: Job): void => {
+          runs.push(`${data} ${attempt}`);
+          if (attempt === 1) throw new Error('down');
+        };
+        queue.work(handler, { backoffMs, onError() {} });
+        await sim.sleep(30_000);
+        expect(runs.toSorted()).toEqual(['child 1', 'child 2', 'parent 1', 'parent 2']);
+        expect(await kv.count('queue/')).toBe(0);
+      }),
   );
 
   test('never loses the last value, and never overlaps, whenever it arrives', () =>

@@ -15,6 +15,7 @@ import type { JobValue } from './job-cache.js';
 import { JobClaim } from './job-claim.js';
 import {
   AFTER_LAST_KEY,
+  isReplaced,
   jobKeyToText,
   moveUnreadableJob,
   parseJobId,
@@ -230,7 +231,7 @@ export class JobRunner<T> {
             takers.report(error);
           });
         else if (value.follows && !(await this.#dropPredecessor(value.follows))) isBlocked = true;
-        else if (wasClaimedBefore(name, value) && (await this.#isReplaced(name)))
+        else if (wasClaimedBefore(name, value) && (await this.#hasEnded(name, value)))
           await keys.jobs.cas(key, { expect: { version } }, DELETE);
         else {
           const take = (claim: JobClaim<T>) =>
@@ -289,9 +290,16 @@ export class JobRunner<T> {
     return isStale && !(await send(renew)) ? undefined : { claim, record, leaseSendTime };
   }
 
-  async #isReplaced(name: string): Promise<boolean> {
-    const keyOfId = await this.keys.ids.get(parseJobId(name), { consistency: 'LINEARIZABLE' });
-    return (keyOfId || name) !== name;
+  /**
+   * Whether a job that has run before must not run again, because of a success or a replacement.
+   */
+  async #hasEnded(name: string, { claim }: JobRecord<T>): Promise<boolean> {
+    const { jobs, ids } = this.keys;
+    const [id, options] = [parseJobId(name), { consistency: 'LINEARIZABLE' } as const];
+    const keyOfId = await ids.get(id, options);
+    // Only a success deletes the index entry before the job. A newer job may have had the id since.
+    if (keyOfId === undefined) return id !== name && claim !== undefined;
+    return isReplaced(name, keyOfId, (key) => jobs.get(key, options));
   }
 
   /** Deletes a job that was replaced. Returns false if it is still running. */
