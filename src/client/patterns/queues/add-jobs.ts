@@ -147,7 +147,7 @@ export async function addManyJobs<T>(
     `${error.message} (the first ${index} jobs are stored${uncertain})`,
     {
       outcome: 'unknown',
-      advice: `Continue with jobs[${index}]. A job that is sent again may run twice, unless it has an id and keepIdMs.`,
+      advice: `Continue with jobs[${index}]. A job that is sent again may run twice. With an id and keepIdMs, only a dead letter or a job with replace does.`,
       cause: error,
     },
   );
