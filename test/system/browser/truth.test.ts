@@ -246,6 +246,8 @@ test.each([700, 390])('no view scrolls sideways in a window of %i px', async (wi
     cluster: 'is cut off from n1 and n2',
     'keys?key=narrow': 'in sync',
     'keys?new=1': 'Save at',
+    queues: 'Job queues',
+    'queues?queue=narrow': 'No waiting jobs',
     consistency: 'Measure',
     requests: 'Waited for',
     'requests?tab=log': 'Event',
