@@ -168,7 +168,7 @@ function describeStop(cause: unknown, stored: number, lastLine: number): Command
       `The input is stored up to line ${lastLine} (${formatItems(stored, 'job')}). Run the command again with the rest.`,
     stored === 0 && !isInDoubt && 'No job was added.',
     isInDoubt &&
-      `Up to ${BATCH_JOBS} ${stored > 0 ? 'more ' : ''}jobs may be stored. A job that is sent again may run twice. With an id and keepId, only a dead letter or a job with replace does.`,
+      `Up to ${BATCH_JOBS} ${stored > 0 ? 'more ' : ''}jobs may be stored. A job that you send again may run twice. An id with keepId prevents that, unless the job has replace or has become a dead letter.`,
   ].filter(Boolean);
   const failure = new CommandFailure(exitCodeOf(cause), view.code, message, advice.join(' '), {
     cause,

@@ -192,7 +192,7 @@ function staleReceiptError(queue: string): HttpError {
   });
 }
 
-/** The function outlives its request, so it must not refer to it. */
+/** The queue's dispatcher keeps the logger after the request, so the logger holds no `HttpCall`. */
 function createErrorLogger({ log }: GatewayContext, prefix: string): (error: unknown) => void {
   return (error) => {
     const { code, message } = errorView(error);

@@ -8,6 +8,7 @@ import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { withThreeNodes } from '../streams/helpers.js';
 import { around } from '../transactions/interference.js';
 import { connectTo } from '../watch/sim-watcher.js';
+import { startClient } from './sim-client.js';
 
 const fail = () => Promise.reject(new Error('down'));
 const QUIET = { onError() {} };
@@ -119,6 +120,37 @@ test("adding under a dead letter's id runs the job with the new data", () =>
     await kv.transaction((tx) => ids.forEach((id) => tx.add(queue, id, { id })));
     await queue.waitUntilIdle();
     expect([done.toSorted(), await kv.count('queue/')]).toEqual([ids.toSorted(), 0]);
+  }));
+
+test('a dead letter that outlasts its replacement is listed and removed by its key', () =>
+  withThreeNodes(async (kv, sim) => {
+    const queue = kv.queue<string>('q');
+    queue.work((data) => data === 'old' && fail(), { ...QUIET, retries: 0 });
+    await queue.add('old', { id: 'mail' });
+    await queue.waitUntilIdle();
+    const producer = await startClient(sim, 'producer', (call, link) => {
+      if (call.kind === 'get' || !Buffer.from(call.key).includes('#dead/')) link.send(call);
+    });
+    await producer.kv.queue<string>('q').add('new', { id: 'mail' });
+    await queue.waitUntilIdle();
+    const letters = await all(queue.deadLetters());
+    expect(letters).toMatchObject([{ id: expect.stringMatching(/.#mail$/), data: 'old' }]);
+    for (const { id } of letters) await queue.remove(id);
+    expect(await kv.count('queue/')).toBe(0);
+  }));
+
+test("a follow-up job needs an id other than its parent's generated one", () =>
+  withThreeNodes(async (kv) => {
+    const queue = kv.queue<string>('q');
+    const runs: string[] = [];
+    await queue.add('parent');
+    queue.work(async (data, job) => {
+      if (runs.push(data) > 1) return;
+      await queue.add('same id', { id: job.id });
+      await queue.add('own id', { id: `${job.id}/next` });
+    });
+    await queue.waitUntilIdle();
+    expect(runs).toEqual(['parent', 'own id']);
   }));
 
 test('a new worker reads none of the jobs that wait for a retry', () =>

@@ -147,7 +147,7 @@ export async function addManyJobs<T>(
     `${error.message} (the first ${index} jobs are stored${uncertain})`,
     {
       outcome: 'unknown',
-      advice: `Continue with jobs[${index}]. A job that is sent again may run twice. With an id and keepIdMs, only a dead letter or a job with replace does.`,
+      advice: `Continue with jobs[${index}]. A job that you send again may run twice. An id with keepIdMs prevents that, unless the job has replace or has become a dead letter.`,
       cause: error,
     },
   );

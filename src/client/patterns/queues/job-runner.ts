@@ -297,7 +297,8 @@ export class JobRunner<T> {
     const { jobs, ids } = this.keys;
     const [id, options] = [parseJobId(name), { consistency: 'LINEARIZABLE' } as const];
     const keyOfId = await ids.get(id, options);
-    // Only a success deletes the index entry before the job. A newer job may have had the id since.
+    // Only a success deletes the index entry before the job. Running such a job again could undo
+    // the work of a newer job with the same id.
     if (keyOfId === undefined) return id !== name && claim !== undefined;
     return isReplaced(name, keyOfId, (key) => jobs.get(key, options));
   }
